@@ -15,11 +15,16 @@ use tokio::time::Instant;
 
 use super::series::HISTORY_MINUTES;
 
+/// How much older than the leader's log a founder's can be: the pause between two fetches, and the time that one may take.
+pub(super) const MAX_LAG: Duration = Duration::from_secs(13);
+
 /// The history of a node's local queues, or that of the replicated queues.
 pub(super) struct History {
     log: Log,
     /// The time up to which `log` reaches.
     updated: Instant,
+    /// `log` is another founder's, and this node has recorded nothing in it.
+    is_adopted: bool,
     /// The counters of this node at the last sample. They outlast a lapse of its majority, as the counters do.
     totals: BTreeMap<Namespace, Totals>,
 }
@@ -53,7 +58,7 @@ struct Totals {
 
 impl History {
     pub(super) fn new(now: Instant) -> Self {
-        Self { log: Log::default(), updated: now, totals: BTreeMap::new() }
+        Self { log: Log::default(), updated: now, is_adopted: false, totals: BTreeMap::new() }
     }
 
     /// Records a sample of all queues, and forgets those that no longer exist.
@@ -63,6 +68,10 @@ impl History {
         counts: &BTreeMap<Namespace, JobCounts>,
         activity: &BTreeMap<Namespace, QueueActivity>,
     ) {
+        // Another founder may have fetched later from the old leader. Its log must not replace what the new one counts.
+        if std::mem::take(&mut self.is_adopted) {
+            self.log.written_for = self.log.written_for.saturating_add(MAX_LAG);
+        }
         self.log.written_for = self.log.written_for.saturating_add(now - self.updated);
         self.advance(now);
 
@@ -133,6 +142,7 @@ impl History {
     pub(super) fn adopt(&mut self, now: Instant, log: Log) {
         if log.written_for > self.log.written_for {
             self.log = log;
+            self.is_adopted = true;
             self.updated = now;
         }
     }
@@ -179,6 +189,19 @@ mod tests {
 
         sample(&mut history, 3600, 2);
         assert!(history.log.queues.is_empty());
+    }
+
+    #[test]
+    fn a_new_leader_keeps_its_counts_beside_a_founder_that_had_fetched_later() {
+        let mut old_leader = History::new(Instant::now());
+        let mut new_leader = History::new(old_leader.updated);
+        sample(&mut old_leader, 5, 1);
+        new_leader.adopt(old_leader.updated, old_leader.log.clone());
+        sample(&mut old_leader, 9, 1);
+
+        assert_eq!(sample(&mut new_leader, 1, 3), [4]);
+        new_leader.adopt(new_leader.updated, old_leader.log);
+        assert_eq!(sample(&mut new_leader, 1, 3), [4]);
     }
 
     #[test]

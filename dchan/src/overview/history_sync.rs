@@ -12,13 +12,16 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 use tracing::debug;
 
-use super::{history::Log, recorder::Recorder};
+use super::{
+    history::{Log, MAX_LAG},
+    recorder::Recorder,
+};
 
 /// The number of the service. Nodes before release 0.6 do not offer it.
 const HISTORY: u8 = 64;
 /// How often a founder asks. After a failover, the history lacks the jobs of about this time.
 const SYNC_INTERVAL: Duration = Duration::from_secs(10);
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
+const ANSWER_TIMEOUT: Duration = MAX_LAG.saturating_sub(SYNC_INTERVAL);
 
 /// Asks for a log that was written for longer than the caller's.
 #[derive(Serialize, Deserialize)]
