@@ -60,9 +60,10 @@ pub(super) struct OpenNames {
 }
 
 impl OpenNames {
-    /// Lets each publisher [admit](Publisher::admit_absence) that it was out of the view, before the node shuts down.
+    /// Lets each publisher [admit](Publisher::try_admit_absence) that it was out of the view, before the node shuts down.
     pub(super) async fn admit_absences(&self) {
-        join_all(self.publishers.all().iter().map(|publisher| publisher.admit_absence())).await;
+        let publishers = self.publishers.all();
+        join_all(publishers.iter().map(|publisher| publisher.try_admit_absence())).await;
     }
 }
 
@@ -183,9 +184,13 @@ impl Node {
 
         inner.shared.spawn_until_stopped(async move {
             closed.cancelled().await;
-            publisher.admit_absence().await;
+            let has_admitted = publisher.try_admit_absence().await;
             publisher.wait_for_last_messages().await;
             drop(listing);
+
+            if !has_admitted {
+                publisher.admit_absence().await;
+            }
         });
         Ok(OpenName { sender, table, _close_on_drop: close_on_drop })
     }

@@ -131,23 +131,43 @@ impl Publisher {
     }
 
     /// Tells the other processes if this one was out of the view. Those that have opened the name meanwhile may never see
-    /// its listing, because it is about to close. Takes a limited time.
-    pub(super) async fn admit_absence(&self) {
+    /// its listing, because it is about to close.
+    ///
+    /// Takes a limited time. Returns `false` if the view may be stale, or somebody has not replied.
+    pub(super) async fn try_admit_absence(&self) -> bool {
         let inner = &self.inner;
-        inner.termination.refresh_view(inner.shared.config.times.suspect).await;
+        let refreshed = inner.termination.refresh_view(inner.shared.config.times.suspect).await;
         let view = inner.shared.view.borrow().clone();
-        if self.listed_as(&view) == self.opened_as {
-            return;
-        }
 
-        let greetings = self.others(&view).into_iter().map(async |(to, node)| {
-            let lanes = LanesAnswered::PerhapsNever;
-            let greeting = Greeting { from: self.listing, to, version: view.version, lanes };
-            let reply: Result<Option<LanesAnswered>, _> =
-                inner.ask_node(node, GREETINGS, greeting, GREETING_TIMEOUT).await;
-            if let Err(error) = reply {
-                warn!(peer = %node, name = %self.router.namespace, %error, "a subscriber may not learn that it has missed messages");
-            }
+        if self.listed_as(&view) != self.opened_as
+            && timeout(GREETING_TIMEOUT, self.admit_to_all(&view)).await.is_err()
+        {
+            warn!(name = %self.router.namespace, "a subscriber has not yet learnt that it may have missed messages");
+            return false;
+        }
+        refreshed.is_some()
+    }
+
+    /// As [`try_admit_absence`](Self::try_admit_absence), for as long as it takes. The listing must have been dropped.
+    pub(super) async fn admit_absence(&self) {
+        // Such a view is from after the closing, or from after this node's return.
+        let is_recent = |view: &Arc<View>| {
+            incarnation_in(view, &self.inner).is_some()
+                && self.node_of(view, self.listing).is_none()
+        };
+        let mut views = self.inner.shared.view.clone();
+        let Ok(view) = views.wait_for(is_recent).await.map(|view| view.clone()) else {
+            return;
+        };
+
+        if incarnation_in(&view, &self.inner) != self.opened_as {
+            self.admit_to_all(&view).await;
+        }
+    }
+
+    async fn admit_to_all(&self, view: &View) {
+        let greetings = self.others(view).into_iter().map(|(to, node)| {
+            self.greet_with(to, node, view.version, Some(LanesAnswered::PerhapsNever))
         });
         join_all(greetings).await;
     }
@@ -174,11 +194,22 @@ impl Publisher {
         node: NodeId,
         version: Version,
     ) -> Option<LanesAnswered> {
+        self.greet_with(listing, node, version, None).await
+    }
+
+    /// Without `lanes`, each greeting waits until the lanes are answered, and says when they were.
+    async fn greet_with(
+        &self,
+        listing: ReceiverId,
+        node: NodeId,
+        version: Version,
+        lanes: Option<LanesAnswered>,
+    ) -> Option<LanesAnswered> {
         let mut view = self.inner.shared.view.clone();
         tokio::select! {
             biased;
             _ = view.wait_for(|view| self.node_of(view, listing).is_none()) => None,
-            reply = self.greet_until_replied(listing, node, version) => Some(reply),
+            reply = self.greet_until_replied(listing, node, version, lanes) => Some(reply),
         }
     }
 
@@ -187,10 +218,14 @@ impl Publisher {
         to: ReceiverId,
         node: NodeId,
         version: Version,
+        lanes: Option<LanesAnswered>,
     ) -> LanesAnswered {
         let mut backoff = self.new_backoff();
         loop {
-            let lanes = self.wait_for_lanes(to).await;
+            let lanes = match lanes {
+                Some(lanes) => lanes,
+                None => self.wait_for_lanes(to).await,
+            };
             let greeting = Greeting { from: self.listing, to, version, lanes };
             let reply = self.inner.ask_node(node, GREETINGS, greeting, 2 * GREETING_TIMEOUT).await;
             if let Ok(Some(reply)) = reply {

@@ -15,23 +15,39 @@ pub(super) async fn lagging_node(
     name: &str,
     lag: Duration,
 ) -> Node {
+    start(network, name, Lagging::new(list.member(), lag)).await
+}
+
+/// Starts a lagging node whose requests for the view all fail.
+pub(super) async fn node_that_cannot_refresh(
+    network: &MemoryNetwork,
+    list: &Arc<StaticMembership>,
+    name: &str,
+    lag: Duration,
+) -> Node {
+    let membership = Lagging { can_refresh: false, ..Lagging::new(list.member(), lag) };
+    start(network, name, membership).await
+}
+
+async fn start(network: &MemoryNetwork, name: &str, membership: Lagging) -> Node {
     let mut options = NodeOptions::new(name.parse().unwrap());
     options.config.seed = 7;
     let transport = network.transport(&options.listen);
-    Node::start(options, transport, Lagging::new(list.member(), lag)).await.unwrap()
+    Node::start(options, transport, Arc::new(membership)).await.unwrap()
 }
 
 #[derive(Debug)]
 struct Lagging {
     member: Arc<dyn Membership>,
     shown: watch::Sender<Arc<View>>,
+    can_refresh: bool,
 }
 
 impl Lagging {
-    fn new(member: Arc<dyn Membership>, lag: Duration) -> Arc<Self> {
+    fn new(member: Arc<dyn Membership>, lag: Duration) -> Self {
         let mut shared = member.view();
         let shown = watch::Sender::new(shared.borrow().clone());
-        let lagging = Arc::new(Self { member, shown: shown.clone() });
+        let lagging = Self { member, shown: shown.clone(), can_refresh: true };
         tokio::spawn(async move {
             while shared.changed().await.is_ok() {
                 sleep(lag).await;
@@ -69,7 +85,7 @@ impl Membership for Lagging {
 
     async fn refresh_view(&self) -> Option<Version> {
         sleep(TIME_TO_LEADER).await;
-        Some(self.catch_up())
+        self.can_refresh.then(|| self.catch_up())
     }
 
     async fn leave(&self, within: Duration) -> Result<(), MembershipError> {

@@ -1,7 +1,10 @@
 //! A subscription is told of each publisher that may have published without reaching it (protocol rule 89).
 
 use super::{
-    super::cluster::{kill, remove},
+    super::{
+        cluster::{kill, remove},
+        lagging::node_that_cannot_refresh,
+    },
     *,
 };
 use crate::{Change, Incarnation, NodeEntry};
@@ -159,6 +162,24 @@ async fn a_publisher_that_ends_while_it_is_out_of_the_view_causes_a_gap() {
         drop(publisher);
         assert_eq!(drain(&mut all, LONG).await, [Got::Gap]);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_publisher_that_closes_while_it_is_cut_off_causes_a_gap_when_it_is_back() {
+    let Cluster { network, list, a, .. } = &Cluster::start().await;
+    let stale = node_that_cannot_refresh(network, list, "stale:1", 20 * SECOND).await;
+    let publisher = open_publisher(&stale).await;
+    network.partition(a.addr(), stale.addr());
+    let entry = remove(list, &stale);
+
+    let mut all = open(a).await.subscribe(">").unwrap();
+    assert_eq!(publisher.publish("room", 0).await.unwrap(), 0);
+    drop(publisher);
+    assert_eq!(drain(&mut all, LONG).await, []);
+
+    rejoin(list, &stale, entry);
+    network.heal_all();
+    assert_eq!(drain(&mut all, LONG).await, [Got::Gap]);
 }
 
 #[tokio::test(start_paused = true)]
