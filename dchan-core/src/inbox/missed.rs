@@ -194,7 +194,10 @@ impl Streams {
 
     /// Advances the stream of a lane to just before a copy.
     fn reach(&mut self, lane: AccountId, from: NodeId, mark: CopyMark) {
-        self.add_lane(lane, (from, mark.stream), mark.number);
+        // A stream that begins with a late copy had that broadcast before it knew this receiver.
+        let first = mark.number.saturating_add(mark.is_late.into());
+        self.add_lane(lane, (from, mark.stream), first);
+
         let has_skipped =
             self.position_of(lane).is_some_and(|position| position.skip_to(mark.number));
         self.found_gap |= has_skipped;
@@ -209,12 +212,11 @@ impl Streams {
 
         let is_duplicate = number < position.after_last_copy;
         let was_counted = number < position.next;
-        let is_first = position.after_last_copy == 0;
         position.after_last_copy = number.saturating_add(1);
         position.next = position.next.max(position.after_last_copy);
         if is_late && (is_duplicate || is_outdated) {
-            // Unless the receiver is new, it has missed this broadcast, and now never gets it.
-            if !was_counted && !is_first {
+            // The receiver has missed this broadcast, and now never gets it.
+            if !was_counted {
                 position.missed = position.missed.saturating_add(1);
                 self.found_gap = true;
             }
@@ -344,6 +346,12 @@ mod tests {
         assert_eq!(copies.on_marked(1, NODE, outdated), None);
         assert!(copies.take_gap());
         assert_eq!(copies.on_marked(1, NODE, kept(7, 3, 40)), Some(1));
+
+        // The same holds for the first broadcast that was meant for this receiver.
+        copies.on_told(3, (NODE, 9), 5);
+        let outdated = CopyMark { is_late: true, ..kept(9, 5, 35) };
+        assert_eq!(copies.on_marked(3, NODE, outdated), None);
+        assert_eq!(copies.take_missed(), 1);
     }
 
     #[test]
