@@ -157,6 +157,8 @@ pub(crate) struct Plan {
     pub(crate) has_topics: bool,
     pub(crate) has_batches: bool,
     pub(crate) has_subjects: bool,
+    /// Every second machine declares that it is behind a proxy, so nobody takes its closed port for a kill.
+    pub(crate) has_proxies: bool,
     pub(crate) leader_lease: LeaderLease,
 }
 
@@ -468,6 +470,7 @@ impl Plan {
             has_topics: false,
             has_batches: false,
             has_subjects: clock == Clock::Real,
+            has_proxies: false,
             leader_lease: LeaderLease::OwnTimes,
             features,
         };

@@ -108,6 +108,7 @@ fn in_virtual_time(seed: u64, focus: Option<Focus>) -> Report {
                 plan.focus_on(focus);
             }
             plan.has_subjects = seed >= FIRST_LATER_SEED && plan.focus.is_none();
+            plan.has_proxies = plan.has_subjects && seed % 4 == 3;
             if seed >= FIRST_LATER_SEED {
                 let leases = [LeaderLease::OwnTimes, LeaderLease::Short, LeaderLease::Mixed];
                 plan.leader_lease = leases[(seed % 3) as usize];

@@ -22,6 +22,11 @@ pub(super) const FAILOVER: Duration = Duration::from_millis(2500);
 const HUGE_JOB: usize = 512 << 10;
 
 pub(super) fn check(run: &Run<'_>) -> Verdict {
+    // `Builder::proxied` gives up this promise.
+    if run.plan.has_proxies {
+        return Ok(());
+    }
+
     for message in run.facts.messages.values() {
         let channel = run.plan.channel(message.channel).filter(|channel| channel.is_prompt);
         let Some(channel) = channel.filter(|_| !message.options.only_tagged) else {

@@ -86,7 +86,7 @@ fn failover(run: &Run<'_>, job: &Message<'_>) -> Verdict {
         .filter(|other| other.process == job.process && other.id < job.id);
     let turn = before.map(|other| other.returned_at()).filter(|at| period.contains(at)).max();
     let took = period.end - turn.unwrap_or(period.start);
-    if took <= FAILOVER {
+    if took <= FAILOVER || run.plan.has_proxies {
         return Ok(());
     }
     let keepers = || {

@@ -217,6 +217,9 @@ impl World {
         if own.has_disk {
             builder = builder.data_dir(&machine.data_dir);
         }
+        if plan.has_proxies && machine.number.is_multiple_of(2) {
+            builder = builder.proxied();
+        }
         if plan.has_old_founder() && machine.number == 0 && run == 1 {
             builder = builder.replica_format(1);
         }
