@@ -58,11 +58,17 @@ impl Timing {
         let election_max = times.election_max.max(election_min + above_heartbeat);
 
         // Whoever has set the times has done so for a network or disks that the short lease may not fit.
-        let election_times = |of: &Times| (of.heartbeat, of.election_min, of.election_max);
-        let are_default = election_times(times) == election_times(&Times::default());
-        let lease = if are_default { SHORT_LEASE } else { election_max };
+        let lease = if Self::are_default(times) { SHORT_LEASE } else { election_max };
 
         Self { heartbeat, election_min, election_max, lease, request: times.request }
+    }
+
+    /// Whether the times that decide an election are the default ones.
+    fn are_default(times: &Times) -> bool {
+        let default = Times::default();
+        times.heartbeat == default.heartbeat
+            && times.election_min == default.election_min
+            && times.election_max == default.election_max
     }
 
     pub(crate) fn has_short_lease(&self) -> bool {

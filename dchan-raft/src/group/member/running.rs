@@ -116,8 +116,11 @@ impl Running {
 
     /// Returns the node of the last leader that this copy has heard from.
     pub(super) fn last_leader(&self) -> Option<NodeId> {
-        let leader = self.loyalty.leader()?;
-        self.members().get_node(&leader).map(Host::id)
+        self.node_of(self.loyalty.leader()?)
+    }
+
+    pub(super) fn node_of(&self, member: MemberId) -> Option<NodeId> {
+        self.members().get_node(&member).map(Host::id)
     }
 
     /// Returns whether this member is in a term as the leader.

@@ -111,6 +111,6 @@ fn is_leader_disconnected(engine: &Engine, running: &Running) -> bool {
 }
 
 pub(super) fn link_to(engine: &Engine, running: &Running, member: MemberId) -> Option<LinkState> {
-    let node = running.members().get_node(&member)?.id();
+    let node = running.node_of(member)?;
     engine.node.links().borrow().get(&node).cloned()
 }

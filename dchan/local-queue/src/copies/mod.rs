@@ -116,45 +116,59 @@ impl Copies {
         let deadline = Instant::now() + PUSH_TIMEOUT;
         let timeouts =
             Timeouts { silence: SILENCE_TIMEOUT, total: time_limit(size * MAX_CONCURRENT_COPIES) };
-        let (mut problem, mut out_of_reach) = ("no other node keeps queues".to_owned(), Vec::new());
+        let mut problem = "no other node keeps queues".to_owned();
+        let mut out_of_reach = Vec::new();
+
         while Instant::now() < deadline {
-            let mut holders = self.others();
-            // A keeper that has not answered may still have stored the job. It is notified when the
-            // job ends.
-            if holders.iter().all(|node| out_of_reach.contains(node)) {
+            // Once all keepers have failed, each gets another try.
+            let mut keepers = self.others();
+            if keepers.iter().all(|node| out_of_reach.contains(node)) {
                 out_of_reach.clear();
             }
-            holders.retain(|node| !out_of_reach.contains(node));
-            // Rendezvous hashing on the home's id selects the same holders for all jobs, so that
-            // few nodes must be asked later.
-            holders.sort_by_key(|node| std::cmp::Reverse(hash_u64(self.node.id().0 ^ node.0)));
-            holders.truncate(count);
+            keepers.retain(|node| !out_of_reach.contains(node));
+            let holders = self.choose_holders(keepers, count);
+
             let request = || {
-                let (home, holders) = (self.node.id(), holders.clone());
-                Request::Copy(CopyRequest { home, holders, job: job.clone(), mark: Some(mark) })
+                Request::Copy(CopyRequest {
+                    home: self.node.id(),
+                    holders: holders.clone(),
+                    job: job.clone(),
+                    mark: Some(mark),
+                })
             };
             let asked = holders
                 .iter()
                 .map(|to| ask(&self.node, *to, BETWEEN_KEEPERS, request, timeouts));
-            let before = out_of_reach.len();
+
+            let mut have_all_stored = true;
             for (answer, to) in join_all(asked).await.into_iter().zip(&holders) {
                 let why = match answer {
                     Ok(Answer::Pushed(Ok(_))) => continue,
                     Ok(Answer::Pushed(Err(refusal))) => refusal.to_string(),
                     Ok(Answer::Refused(reason)) => reason,
                     Ok(_) => "it is of an earlier version".into(),
+                    // This keeper may still have stored the job. It is notified when the job ends.
                     Err(error) => error.to_string(),
                 };
                 debug!(target: targets::COPIES, queue = %job.queue(), peer = %to, why, "no copy yet");
                 problem = format!("node {to} did not take it: {why}");
                 out_of_reach.push(*to);
+                have_all_stored = false;
             }
-            if out_of_reach.len() == before && !holders.is_empty() {
+            if have_all_stored && !holders.is_empty() {
                 return Ok(holders.len());
             }
+
             sleep(RETRY_DELAY).await;
         }
         Err(Refusal::NoKeeper(format!("the job has no copy: {problem}")))
+    }
+
+    /// Rendezvous hashing on this node's id selects the same holders for all jobs, so that few nodes must be asked later.
+    fn choose_holders(&self, mut keepers: Vec<NodeId>, count: usize) -> Vec<NodeId> {
+        keepers.sort_by_key(|node| std::cmp::Reverse(hash_u64(self.node.id().0 ^ node.0)));
+        keepers.truncate(count);
+        keepers
     }
 }
 

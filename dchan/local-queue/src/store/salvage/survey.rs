@@ -112,31 +112,39 @@ impl Survey {
     /// Guesses a lost schema: the schema with the same index in the nearest segment, or otherwise
     /// any schema.
     pub(super) fn guess_schema(&self, segment: u32, number: u32) -> Option<Bytes> {
-        let all = self.schemas.iter().flat_map(|(other, schemas)| {
-            schemas
-                .iter()
-                .map(move |(found, schema)| ((*found != number, other.abs_diff(segment)), schema))
-        });
-        all.min_by_key(|(distance, _)| *distance).map(|(_, schema)| schema.clone())
+        let mut segments: Vec<_> = self.schemas.iter().collect();
+        segments.sort_by_key(|(other, _)| other.abs_diff(segment));
+
+        let with_same_index = segments.iter().find_map(|(_, schemas)| schemas.get(&number));
+        let any = segments.iter().find_map(|(_, schemas)| schemas.values().next());
+        with_same_index.or(any).cloned()
     }
 
     /// Adds a job, or replaces it by its copy.
     fn add(&mut self, job: &JobRecord<'_>, location: (u32, usize), schema: Option<Bytes>) {
-        let (id, number) = (u128::from_le_bytes(job.id), job.number);
+        let id = u128::from_le_bytes(job.id);
+        let number = job.number;
+
         // A key is only reused after its previous job has finished, even if that `Finished` record
         // is unreadable.
-        if let Some((holder, held)) =
-            job.unique.and_then(|key| self.holders.insert(key.into(), (id, number)))
+        if let Some(key) = job.unique
+            && let Some((holder, held)) = self.holders.insert(key.into(), (id, number))
             && holder != id
             && self.jobs.get(&holder).is_some_and(|found| found.number == held)
         {
             self.finish(holder);
         }
+
         let original = self.jobs.remove(&id).filter(|original| original.number == number);
-        let schema = schema.or_else(|| original?.schema);
-        let (state, attempts, reason) = (job.state, job.attempts, job.reason.map(Box::from));
-        self.jobs
-            .insert(id, Found { location, number, state, attempts, reason, schema });
+        let found = Found {
+            location,
+            number,
+            state: job.state,
+            attempts: job.attempts,
+            reason: job.reason.map(Box::from),
+            schema: schema.or_else(|| original?.schema),
+        };
+        self.jobs.insert(id, found);
     }
 
     fn finish(&mut self, id: u128) {
