@@ -65,7 +65,7 @@ def contenders(systems):
 
 
 def curve(effort):
-    load = ["--period", effort.period_secs, "--backlog", effort.waiting_jobs, "--producers", 1]
+    load = ["--period", effort.period_secs, "--backlog", effort.waiting_jobs]
     return in_production(*effort.options(), *contenders(CURVE_SYSTEMS), "curve", *load)
 
 
