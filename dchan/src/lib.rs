@@ -29,50 +29,18 @@
 //! }
 //! ```
 //!
-//! [`Node::jobs`] opens a queue, the [`ReplicatedQueue`], which also lists, retries and cancels jobs.
+//! # Where to look
 //!
 //! | For | See |
 //! |---|---|
-//! | The attempts, backoff and limits of a queue | [`OpenJobs`] |
-//! | The delay, key, priority and group of one job | [`ReplicatedPush`], [`PushError`] |
-//! | Handlers, their concurrency and their time limit | [`OpenWorker`], [`Job`] |
-//! | Recurring jobs | [`ReplicatedQueue::schedule`], [`Cron`], [`every`] |
-//! | An event for several queues, and a job after many others | [`Node::topic`], [`Node::batch`] |
-//! | A job in a transaction of PostgreSQL | [`Node::outbox`] |
-//! | The jobs of one tenant | [`JobGroup`] |
-//! | A task that runs on one node at a time | [`Node::singleton`] |
+//! | Work that gets done even after a crash: queues, workers, schedules, topics and batches | [`jobs`] |
+//! | Ordered messages with backpressure, as with `tokio::sync::mpsc`, and broadcasts | [`channel`] |
+//! | Requests and their replies | [`call`] |
+//! | Transient events for whoever listens now | [`subjects`] |
+//! | Starting and stopping nodes, their settings, and the view of the cluster | [`cluster`] |
+//! | A queue on the disk of one device, which accepts jobs offline | [`local`] |
 //!
-//! # Channels
-//!
-//! A [`Sender`] and a [`Receiver`] work like those of `tokio::sync::mpsc`. Messages travel directly between their
-//! processes, in order and with backpressure, and are not stored.
-//!
-//! ```no_run
-//! async fn prices(node: dchan::Node) -> Result<(), Box<dyn std::error::Error>> {
-//!     let mut rx = node.receiver::<u64>("prices").await?;
-//!     let tx = node.sender::<u64>("prices").await?;
-//!     tx.send(7).await?; // to one receiver
-//!     tx.broadcast(8).await?; // to all of them
-//!     assert_eq!(rx.recv().await?, Some(7));
-//!     Ok(())
-//! }
-//! ```
-//!
-//! [`OpenSender`] and [`OpenReceiver`] have the options, and a [`Receipt`] or the [`Ledger`] tells what has become of
-//! messages. The two ends need only compatible serde types: as with JSON, fields can be added, removed and reordered.
-//!
-//! # Calls
-//!
-//! A [`Client`] sends each request to one [`Server`] of a service. [`PendingCall`] has the timeout and the retries, and a
-//! [`CallError`] tells whether the handler may have run.
-//!
-//! ```no_run
-//! async fn length(node: dchan::Node) -> Result<usize, Box<dyn std::error::Error>> {
-//!     let _server = node.serve("length", |text: String| async move { text.len() }).await?;
-//!     let lengths: dchan::Client<String, usize> = node.client("length").await?;
-//!     Ok(lengths.call("seven".into()).await?)
-//! }
-//! ```
+//! The types of these modules can also be named at the root, as in `dchan::PushError`.
 //!
 //! # Testing and operating
 //!
@@ -84,7 +52,6 @@
 //! | Probes, metrics and the data of `dchan top` | [`Builder::http`], [`Health`], [`Metrics`], [`overview`] |
 //! | The dashboard, inside your application | [`Node::dashboard`] |
 //! | Backups of all queues | [`Node::backup`], [`Node::restore`] |
-//! | A local queue, for a device that must accept jobs offline | [`Node::local_queue`] |
 //! | Your own network or membership | [`Transport`], [`Membership`] |
 //! | The types of other crates in this API | [`reexports`] |
 //!
@@ -110,12 +77,19 @@
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
 mod builder;
+pub mod call;
+pub mod channel;
+pub mod cluster;
 mod error;
 pub mod hex_id;
 #[cfg(feature = "http")]
 mod http;
 #[doc(hidden)]
 pub mod internal;
+#[cfg(feature = "queue")]
+pub mod jobs;
+#[cfg(feature = "queue")]
+pub mod local;
 mod node;
 mod node_name;
 pub mod overview;
@@ -132,34 +106,46 @@ mod traces;
 mod transport_choice;
 
 pub use builder::Builder;
+pub use dchan_core::{Client, Job, Receiver, Sender, Server, Subjects, Worker};
+#[cfg(feature = "queue")]
+pub use dchan_jobs::ReplicatedQueue;
+
+// These are shown in their modules. Only items of other crates may be hidden here, because the semver check counts a
+// hidden item of this crate as removed.
+#[doc(hidden)]
 pub use dchan_core::{
-    Addr, AddrError, Answers, Boot, Breach, Broadcasts, CallContext, CallError, Client, ClusterId,
-    Config, ConfigError, DeadLetter, Delivery, Done, Dropped, FailedAttempt, FailureKind,
-    FlushError, Founder, FounderChange, Headers, HeadersError, Health, Incarnation, Job, JobCounts,
-    JobId, JobInfo, Ledger, Limits, LinkState, Links, Membership, MembershipError, MemoryNetwork,
-    Metrics, Namespace, NamespaceError, NodeEntry, NodeId, NotReady, OpenClient, OpenError,
-    OpenPublishOnly, OpenReceiver, OpenSender, OpenServer, OpenSubjects, OpenWorker, OwnedPermit,
-    PendingCall, Permit, PermitError, Pick, PositionalMatch, QuorumError, Receipt, ReceiptError,
-    Receiver, ReceiverId, RecvError, SendError, SendTimeoutError, Sender, Server, ShutdownError,
-    StaticMembership, Subjects, TagError, TimedWorker, Times, Transport, TransportError,
-    TryRecvError, TrySendError, Version, View, Worker, in_trace, in_trace_with_state,
+    Addr, AddrError, Answers, Boot, Breach, Broadcasts, CallContext, CallError, ClusterId, Config,
+    ConfigError, DeadLetter, Delivery, Done, Dropped, FailedAttempt, FailureKind, FlushError,
+    Founder, FounderChange, Headers, HeadersError, Health, Incarnation, JobCounts, JobId, JobInfo,
+    Ledger, Limits, LinkState, Links, Membership, MembershipError, MemoryNetwork, Metrics,
+    Namespace, NamespaceError, NodeEntry, NodeId, NotReady, OpenClient, OpenError, OpenPublishOnly,
+    OpenReceiver, OpenSender, OpenServer, OpenSubjects, OpenWorker, OwnedPermit, PendingCall,
+    Permit, PermitError, Pick, PositionalMatch, QuorumError, Receipt, ReceiptError, ReceiverId,
+    RecvError, SendError, SendTimeoutError, ShutdownError, StaticMembership, TagError, TimedWorker,
+    Times, Transport, TransportError, TryRecvError, TrySendError, Version, View, in_trace,
+    in_trace_with_state,
 };
 #[cfg(feature = "queue")]
+#[doc(hidden)]
 pub use dchan_jobs::{
     Backup, BackupError, BackupSummary, Batch, BatchCounts, DeclareSchedule, JobEnd, JobGroup,
     JobSelection, JobState, JobStatus, Lease, OpenJobs, OpenQueueError, Priority, Publish,
     Published, PushAll, PushAllError, PushError, PushOutcome, QueueChange, QueueError, QueueJob,
-    QueueStatus, ReplicatedPush, ReplicatedQueue, ScheduleStatus, Singleton, SingletonError,
-    SubscriptionStatus, Timing, Topic, every,
+    QueueStatus, ReplicatedPush, ScheduleStatus, Singleton, SingletonError, SubscriptionStatus,
+    Timing, Topic, every,
 };
 #[cfg(feature = "cron")]
+#[doc(hidden)]
 pub use dchan_jobs::{Cron, CronError};
 #[cfg(feature = "queue")]
+#[doc(hidden)]
 pub use dchan_local_queue::{
     OpenQueue, OpenReplicatedQueue, Push, Queue, QueueAt, StrandedJobs, salvage,
 };
 #[cfg(feature = "postgres")]
+#[doc(hidden)]
 pub use dchan_outbox::{Outbox, OutboxError};
+
 pub use error::StartError;
 #[cfg(feature = "http")]
 pub use http::{Dashboard, DashboardBody, HttpOnly};
