@@ -36,7 +36,31 @@ jobs:
           rustup default stable
       # The README's command, word for word.
       - name: Test
-        run: cargo test --workspace --exclude dchan-core --exclude dchan-simulation
+        run: cargo test --workspace
+
+  lint:
+    runs-on: ubuntu-latest
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          persist-credentials: false
+      - name: Install Rust
+        run: |
+          rustup toolchain install stable --profile minimal --component clippy,rustfmt --no-self-update
+          rustup default stable
+      - name: Format
+        run: cargo fmt --all -- --check
+      - name: Clippy
+        run: cargo clippy --locked --workspace --all-targets -- -D warnings
+      - name: Documentation
+        run: cargo doc --locked --workspace --no-deps
+        env:
+          RUSTDOCFLAGS: -D warnings
+      - name: Dependencies
+        run: |
+          cargo install --locked cargo-deny
+          cargo deny check
 
   binaries:
     if: github.ref_type == 'tag'
@@ -94,7 +118,7 @@ jobs:
 
   # Only this job may write, and it runs no code of the repository or its dependencies.
   release:
-    needs: [test, binaries]
+    needs: [test, lint, binaries]
     runs-on: ubuntu-latest
     timeout-minutes: 10
     permissions:

@@ -27,10 +27,10 @@ mod on_many_threads {
     dchan_conformance::transport_suite!(super::tcp(), flavor = "multi_thread", worker_threads = 3);
 }
 
-/// A doctest leaves out a module for tests, so the README's is compiled and run here.
+/// A doctest leaves out a module for tests, so the manual's is compiled and run here.
 #[test]
-fn the_readme_shows_the_module_of_this_file() {
-    let mut blocks = include_str!("../../../README.md").split("```");
+fn the_manual_shows_the_module_of_this_file() {
+    let mut blocks = include_str!("../../../docs/writing-a-transport.md").split("```");
     let block = blocks.find(|block| block.contains("mod conformance")).unwrap();
     let module = block.strip_prefix("rust").unwrap();
     assert!(include_str!("tcp.rs").contains(module), "this file lacks:{module}");
