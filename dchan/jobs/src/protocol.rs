@@ -99,6 +99,10 @@ pub(crate) const STOPPING_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) const STOPPING: &str =
     "a cancelled job is in the way until its worker has stopped it: try again later";
 
+/// Why a push fails that waits for room. It would otherwise create its queue again, without the bound and the pause.
+pub(crate) const DELETED: &str =
+    "the queue was deleted, and a push that waits for room does not create it again";
+
 /// Why the push of a follow-up with one of these options is refused.
 pub(crate) const FOLLOW_UP_OPTIONS: &str = "the follow-up of a batch takes no id, unique key, delay or expiry, and cannot be a member of a batch";
 
@@ -276,6 +280,14 @@ pub(crate) enum Action {
     BeginRun,
     /// It is the only command of its bundle, because it can take many steps. Release 0.6 cannot decode it.
     ChangeSelected(Box<PageChange>),
+    /// Discards the jobs of the queue, and removes it. It is the only command of its bundle too. Release 0.7 cannot decode it.
+    ///
+    /// The outcome is `Changed`, with a `rest` if the command must be repeated. Any other has changed nothing: `NoQueue`,
+    /// `Status` for a running or cancelled job that is in the way, and `HasJobs` if pushes wait for room.
+    DeleteWithJobs {
+        /// An earlier command has discarded jobs, so waiting pushes are no reason for a refusal any more.
+        has_begun: bool,
+    },
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -529,6 +541,13 @@ impl Request {
             | Self::Backup(_)
             | Self::Room(_) => Format::One,
         }
+    }
+
+    /// Returns whether the request must go before all else that changes jobs in its entry, because it relies on the state.
+    pub(crate) fn begins_entry(&self) -> bool {
+        let is_deletion =
+            matches!(self.commands(), [Command { action: Action::DeleteWithJobs { .. }, .. }]);
+        is_deletion || self.selection().is_some()
     }
 
     /// Returns the selection whose jobs the request reads or changes.
@@ -916,6 +935,7 @@ impl Command {
             Action::Open(_)
             | Action::Change(..)
             | Action::Delete
+            | Action::DeleteWithJobs { .. }
             | Action::Cancel(_)
             | Action::RunNow(_)
             | Action::Limit(..)

@@ -115,7 +115,7 @@ pub(crate) fn merge(
                 changed.saturating_add(client.change(&queue, change).await?.unwrap_or(0)),
             ),
             (Request::Delete { queue }, _) => {
-                Answer::Changed(changed.saturating_add(client.delete_with_sources(&queue).await?))
+                Answer::Changed(changed.saturating_add(client.delete(&queue).await?))
             }
             (_, own) => own.ok_or(QueueError::Unsupported)?,
         })

@@ -1,5 +1,4 @@
-//! What operators ask of the replicated queues: whether there are any, how far their copies are, exports, imports and
-//! deletions.
+//! What operators ask of the replicated queues: whether there are any, how far their copies are, exports and imports.
 //!
 //! A *copy*, or *replica*, is one node's log and state of all queues. A node that has one is a *member* of their Raft
 //! group. A founder is *listed* while it is in the view.
@@ -8,12 +7,12 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use dchan_core::{CallError, JobId, MembershipError, Namespace, NodeId, internal::Erased};
 use dchan_raft::internal::{ReplicaState, Status};
-use futures::future::{join_all, try_join_all};
+use futures::future::join_all;
 use tokio::time::sleep;
 
 use super::{Client, ClientError};
 use crate::{
-    JobState, PushOutcome, QueueStatus,
+    JobState, PushOutcome,
     entry::{NewJob, Outcome, Past, PushOptions, Role, millis},
     info::{
         JobPage,
@@ -22,7 +21,7 @@ use crate::{
         truncated,
     },
     options::retry::Retries,
-    protocol::{Action, Answer, Copies, MAX_REASON_LEN, PushExtras, Query, Request, STATUS},
+    protocol::{Answer, Copies, MAX_REASON_LEN, PushExtras, Query, Request, STATUS},
     view::tags::{has_members, members},
 };
 
@@ -251,60 +250,6 @@ impl Client {
             Answer::AllJobs(page) => Ok(page),
             _ => Err(ClientError::unexpected()),
         }
-    }
-
-    /// Like [`delete`](Self::delete), but first removes the queue's *sources*: its subscriptions and schedules. The founders
-    /// delete only an empty queue, and these would fill it again after its jobs are discarded.
-    pub fn delete_with_sources<'a>(
-        &'a self,
-        queue: &'a Namespace,
-    ) -> Erased<'a, Result<usize, ClientError>> {
-        Erased::new(async move {
-            let Some(status) = self.status(queue).await? else {
-                return Ok(0);
-            };
-
-            // `delete` refuses a queue with running jobs, which must then go on getting its events and ticks.
-            let has_sources = status.subscriptions > 0 || status.schedules > 0;
-            if !has_sources || status.jobs.running > 0 {
-                return self.delete(queue).await;
-            }
-
-            self.remove_sources(&status).await.map_err(|error| {
-                ClientError::Unconfirmed(format!(
-                    "the queue may have lost subscriptions and schedules, so repeat its deletion: {error}"
-                ))
-            })?;
-
-            self.delete(queue).await.map_err(|error| {
-                let reason =
-                    format!("{error}; the queue's subscriptions and schedules are removed already");
-                match error {
-                    ClientError::NoQuorum(_) | ClientError::Unconfirmed(_) => {
-                        ClientError::Unconfirmed(reason)
-                    }
-                    _ => ClientError::Refused(reason),
-                }
-            })
-        })
-    }
-
-    async fn remove_sources(&self, status: &QueueStatus) -> Result<(), ClientError> {
-        let queue = &status.name;
-
-        // A leader of release 0.5 or before knows no subscriptions, and would refuse the question.
-        let mut removals = Vec::new();
-        if status.subscriptions > 0 {
-            for subscription in self.subscriptions(queue).await? {
-                removals.push(Action::Unsubscribe(subscription.pattern.into()));
-            }
-        }
-        for schedule in self.schedules(queue).await? {
-            removals.push(Action::Unschedule(schedule.name.into()));
-        }
-
-        try_join_all(removals.into_iter().map(|removal| self.submit(queue, removal))).await?;
-        Ok(())
     }
 
     /// Adds a job with its past, and keeps its id taken for the time `remember` after its end.

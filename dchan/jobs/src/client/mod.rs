@@ -8,6 +8,7 @@
 //! switches all queues to it for good, and is refused while any founder is too old for it.
 
 mod batches;
+mod deletion;
 mod ends;
 mod inspect;
 mod large_push;
@@ -487,26 +488,6 @@ impl Client {
         })
     }
 
-    /// Deletes a queue with its jobs and settings, and returns the number of deleted jobs.
-    pub async fn delete(&self, queue: &Namespace) -> Result<usize, ClientError> {
-        let status = self.status(queue).await?;
-        if status.is_some_and(|status| status.jobs.running > 0) {
-            return Err(ClientError::Refused(
-                "workers have jobs of the queue: pause it, and wait until they are done".into(),
-            ));
-        }
-
-        // The founders delete only an empty queue.
-        let jobs = self.change(queue, QueueChange::DiscardAll(None)).await?.unwrap_or(0);
-        let deleted = self.submit(queue, Action::Delete).await;
-        match deleted.map_err(|error| error.after_discarding(jobs))? {
-            Outcome::HasJobs => Err(ClientError::Refused(format!(
-                "{jobs} jobs are discarded, but the queue stays, as it is still in use: stop its producers first"
-            ))),
-            _ => Ok(jobs),
-        }
-    }
-
     /// Prepares a queue for the jobs of a local queue. It gets those of the `settings` that it lacks. A `pause` takes effect
     /// only the first time that the queue gets it.
     pub async fn adopt(
@@ -878,20 +859,6 @@ impl ClientError {
         }
         Self::Unconfirmed(format!("after {jobs} jobs, {self}"))
     }
-
-    /// Returns the error of a deletion whose last step has failed with this one, after it has discarded so many jobs.
-    /// By itself, this error might say that nothing has changed.
-    fn after_discarding(self, jobs: usize) -> Self {
-        match self {
-            error if jobs == 0 => error,
-            Self::NoQuorum(reason) | Self::Unconfirmed(reason) => Self::Unconfirmed(format!(
-                "{jobs} jobs are discarded, but the deletion of the queue is unconfirmed, so repeat it: {reason}"
-            )),
-            error => {
-                Self::Refused(format!("{jobs} jobs are discarded, but the queue stays: {error}"))
-            }
-        }
-    }
 }
 
 impl From<ClientError> for QueueError {
@@ -908,21 +875,4 @@ impl From<ClientError> for QueueError {
 /// transfer time at 10 kB/s. After that, its disk is assumed to hang.
 pub fn time_limit(bytes: u64) -> Duration {
     Duration::from_secs(60 + bytes / 10_000)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_deletion_that_has_discarded_jobs_never_says_that_nothing_has_changed() {
-        let silence = ClientError::NoQuorum("no leader".into());
-        assert_eq!(silence.clone().after_discarding(0), silence);
-
-        let error = QueueError::from(silence.after_discarding(7));
-        assert!(
-            matches!(&error, QueueError::Unconfirmed(text) if text.starts_with("7 jobs")),
-            "{error}"
-        );
-    }
 }

@@ -307,11 +307,33 @@ impl Session {
         id: &mut BundleId,
         commands: Vec<Command>,
     ) -> Result<Vec<Result<Outcome, ClientError>>, ClientError> {
+        self.attempt_apart(id, commands, &mut Attempts::since(Instant::now())).await
+    }
+
+    /// Like [`send_apart`](Self::send_apart), for one command. Returns `None` if the leader is too old to decode it.
+    pub(super) async fn send_if_known(
+        &self,
+        id: &mut BundleId,
+        command: Command,
+    ) -> Result<Option<Outcome>, ClientError> {
+        let mut attempts = Attempts::since(Instant::now());
+        match self.attempt_apart(id, vec![command], &mut attempts).await {
+            Ok(mut results) => results.pop().ok_or_else(ClientError::unexpected)?.map(Some),
+            Err(_) if attempts.is_leader_too_old => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    async fn attempt_apart(
+        &self,
+        id: &mut BundleId,
+        commands: Vec<Command>,
+        attempts: &mut Attempts,
+    ) -> Result<Vec<Result<Outcome, ClientError>>, ClientError> {
         id.sequence += 1;
         let mut request = Arc::new(Request::bundle(*id, commands));
-        let mut attempts = Attempts::since(Instant::now());
 
-        let sent = self.send(id, &mut request, &mut attempts).await;
+        let sent = self.send(id, &mut request, attempts).await;
         let results = sent.map_err(|error| attempts.final_error(error))?;
         Ok(results.into_iter().map(|result| result.map_err(Refused::into_error)).collect())
     }

@@ -1,21 +1,24 @@
-//! Logs who has changed many jobs, or has paused, resumed, deleted or restored a queue (an audit log).
+//! Logs who has changed jobs, or has paused, resumed, deleted or restored a queue (an audit log).
 //!
 //! A change of many jobs takes several commands, and gets its line after the last of them. A line with the number so far
 //! is written after its first jobs, in case the leader is killed, and when its client falls silent or the term ends.
 
+mod singles;
+
 use std::time::Duration;
 
-use dchan_core::{Namespace, Node, NodeId};
+use dchan_core::{JobId, Namespace, Node, NodeId};
 use dchan_report::internal::NAME_TAG;
 use tokio::time::Instant;
 use tracing::info;
 
+use self::singles::Singles;
 use crate::{
-    JobState, QueueChange,
+    JobState, JobStatus, QueueChange,
     entry::Outcome,
     info::selection::{Change, Condition},
     protocol::{Action, Command},
-    state::State,
+    state::{Phase, State},
     targets,
 };
 
@@ -28,15 +31,27 @@ const SO_FAR: &str = " so far";
 pub(super) struct ActionLog {
     /// The changes that are under way, by the time of their last commands.
     unfinished: Vec<Line>,
+    singles: Singles,
 }
 
 /// What a command does, if that is logged.
 pub(super) struct LoggedCommand {
     /// Its position in its bundle.
     pub(super) position: usize,
-    subject: Subject,
-    /// Its client has announced another command for the same change.
-    has_more: bool,
+    scope: Scope,
+}
+
+enum Scope {
+    Job {
+        queue: Namespace,
+        what: &'static str,
+        id: JobId,
+    },
+    /// Many jobs, or the queue itself. With `has_more`, the client has announced another command for the same change.
+    Queue {
+        subject: Subject,
+        has_more: bool,
+    },
 }
 
 #[derive(Clone, PartialEq)]
@@ -57,26 +72,58 @@ struct Line {
 }
 
 impl LoggedCommand {
-    pub(super) fn among(commands: &[Command]) -> Vec<Self> {
-        let numbered = commands.iter().enumerate();
-        numbered.filter_map(|(position, command)| Self::of(position, command)).collect()
+    /// `state` is the one before the commands.
+    pub(super) fn among(state: &State, commands: &[Command]) -> Vec<Self> {
+        let mut logged = Vec::new();
+        for (position, command) in commands.iter().enumerate() {
+            // The jobs of a deletion get a line of their own, before that of their queue.
+            if matches!(command.action, Action::DeleteWithJobs { .. }) {
+                let discard = Action::Change(QueueChange::DiscardAll(None), None);
+                let scope = Scope::of_queue(&command.queue, &discard);
+                logged.extend(scope.map(|scope| Self { position, scope }));
+            }
+
+            let scope = Scope::of_job(state, command)
+                .or_else(|| Scope::of_queue(&command.queue, &command.action));
+            logged.extend(scope.map(|scope| Self { position, scope }));
+        }
+        logged
+    }
+}
+
+impl Scope {
+    fn of_job(state: &State, command: &Command) -> Option<Self> {
+        let (mut change, id) = match command.action {
+            Action::Change(QueueChange::Discard(Some(id)), _) => (Change::Discard, id),
+            Action::Change(QueueChange::Retry(Some(id)), _) => (Change::Retry, id),
+            Action::Cancel(id) => (Change::Cancel, id),
+            Action::RunNow(id) => (Change::RunNow, id),
+            _ => return None,
+        };
+
+        // The outcome of a cancellation does not tell whether an earlier one has ended the job.
+        let (_, job) = state.jobs().by_id(state.number_of(&command.queue)?, id)?;
+        if change == Change::Retry && job.phase == Phase::Delayed {
+            change = Change::RunNow;
+        }
+        Some(Self::Job { queue: command.queue.clone(), what: done(change), id })
     }
 
-    fn of(position: usize, command: &Command) -> Option<Self> {
+    fn of_queue(queue: &Namespace, action: &Action) -> Option<Self> {
         let of_group = |name: &str| Some(Condition::Group(name.into()).to_string());
-        let (what, selection) = match &command.action {
+        let (what, selection) = match action {
             Action::ChangeSelected(page) => (done(page.change), Some(page.selection.to_string())),
             Action::Change(change, _) => describe(change)?,
             Action::RetryGroup(name, _) => (done(Change::Retry), of_group(name)),
             Action::CancelGroup(name) => (done(Change::Cancel), of_group(name)),
-            Action::Delete => ("queue deleted", None),
+            Action::Delete | Action::DeleteWithJobs { .. } => ("queue deleted", None),
             Action::Restored(_) => ("queue restored", None),
             _ => return None,
         };
 
-        let has_more = matches!(&command.action, Action::ChangeSelected(page) if !page.is_last);
-        let subject = Subject { queue: command.queue.clone(), what, selection };
-        Some(Self { position, subject, has_more })
+        let has_more = matches!(action, Action::ChangeSelected(page) if !page.is_last);
+        let subject = Subject { queue: queue.clone(), what, selection };
+        Some(Self::Queue { subject, has_more })
     }
 }
 
@@ -90,10 +137,23 @@ impl ActionLog {
         command: &LoggedCommand,
         outcome: Outcome,
     ) {
+        let (subject, has_more) = match &command.scope {
+            Scope::Queue { subject, has_more } => (subject, *has_more),
+            Scope::Job { queue, what, id } => {
+                if has_changed_job(outcome) {
+                    self.singles.add(what, queue, *id, from, || name(node, from));
+                }
+                return;
+            }
+        };
+
         let Outcome::Changed { jobs, rest } = outcome else {
             return;
         };
-        let subject = &command.subject;
+        // A deletion that goes on has not changed the queue itself yet.
+        if subject.selection.is_none() && rest.is_some() {
+            return;
+        }
 
         let due = Instant::now() + SILENCE_TIMEOUT;
         let earlier = self
@@ -111,7 +171,7 @@ impl ActionLog {
             None => state.number_of(&subject.queue).map_or(0, |queue| state.jobs().total(queue)),
         };
 
-        if !command.has_more && rest.is_none() {
+        if !has_more && rest.is_none() {
             return line.write("");
         }
         if is_beginning {
@@ -123,12 +183,14 @@ impl ActionLog {
         }
     }
 
-    /// Writes the lines whose clients have fallen silent, and returns when to look again.
+    /// Writes the lines whose clients have fallen silent or whose interval is over, and returns when to look again.
     pub(super) fn write_overdue(&mut self) -> Option<Instant> {
-        while self.unfinished.first()?.due <= Instant::now() {
+        while self.unfinished.first().is_some_and(|line| line.due <= Instant::now()) {
             self.write_oldest();
         }
-        self.unfinished.first().map(|line| line.due)
+
+        let unfinished_due = self.unfinished.first().map(|line| line.due);
+        unfinished_due.into_iter().chain(self.singles.write_overdue()).min()
     }
 
     /// Writes all lines, because the term has ended.
@@ -136,6 +198,7 @@ impl ActionLog {
         while !self.unfinished.is_empty() {
             self.write_oldest();
         }
+        self.singles.end_interval();
     }
 
     fn write_oldest(&mut self) {
@@ -156,6 +219,15 @@ impl Line {
             }
             None => info!(target: targets::ACTIONS, queue, jobs, from = node, "{what}"),
         }
+    }
+}
+
+fn has_changed_job(outcome: Outcome) -> bool {
+    match outcome {
+        Outcome::Changed { jobs, .. } => jobs > 0,
+        // A running job is cancelled once its worker has stopped it.
+        Outcome::Status(status) => matches!(status, JobStatus::Cancelled | JobStatus::Running),
+        _ => false,
     }
 }
 

@@ -44,6 +44,7 @@ impl FanOut {
             Action::Subscribe { .. }
                 | Action::Unsubscribe(_)
                 | Action::Delete
+                | Action::DeleteWithJobs { .. }
                 | Action::Restore(..)
         );
     }

@@ -42,6 +42,7 @@ mod capacity;
 mod clocks;
 mod content_pool;
 mod crashes;
+mod deletion;
 mod dispatch;
 mod drain;
 mod fan_out;

@@ -1,9 +1,9 @@
 //! Builds the next entry from the agenda.
 //!
-//! An entry has the revocations of expired leases of singletons, one page of a selection, the outcomes of jobs, the ticks of
-//! schedules, the other requests of clients and the loans of waiting jobs, in this order. Applying an entry involves no
-//! choice, so each command is *resolved* here into a [`Step`] that contains what only the leader knows, such as which lent
-//! jobs no worker has.
+//! An entry has the revocations of expired leases of singletons, one page of a selection or one deletion, the outcomes of
+//! jobs, the ticks of schedules, the other requests of clients and the loans of waiting jobs, in this order. Applying an entry
+//! involves no choice, so each command is *resolved* here into a [`Step`] that contains what only the leader knows, such as
+//! which lent jobs no worker has.
 //!
 //! That knowledge must stay true until the entry is committed. A step that relies on it *suspends* its queue, whose feeder
 //! then hands out no job until the commit.
@@ -30,6 +30,7 @@ use super::{
     agenda::{Agenda, Requester, Settlement},
     canceller::holds_up_list,
     capacity::Resources,
+    deletion,
     fan_out::FanOut,
     filter::Filter,
     lending::{Quota, successor},
@@ -47,7 +48,9 @@ use crate::{
     },
     info::selection::PageChange,
     options::retry::Retries,
-    protocol::{Action, Answer, Command, LeaseAction, LeaseRequest, PushExtras, Request, STOPPING},
+    protocol::{
+        Action, Answer, Command, DELETED, LeaseAction, LeaseRequest, PushExtras, Request, STOPPING,
+    },
     state::{GroupKey, Phase, QueueNumber, ScheduleKey, State, UNGROUPED, group_key, raft_time},
 };
 
@@ -62,6 +65,8 @@ const MAX_SCANNED: usize = 20_000;
 const MAX_MATCHED: usize = 5_000;
 /// The bytes that a tick counts for, besides the name of its schedule and the content of its job.
 const TICK_WEIGHT: usize = 128;
+
+const IDLE: &[JobState] = &[JobState::Waiting, JobState::Delayed, JobState::Failed];
 
 /// An entry, and what is to be done once it is committed.
 #[derive(Default)]
@@ -122,6 +127,8 @@ struct Builder<'a> {
     /// The cancelled jobs whose keys a push in this entry takes.
     freed_keys: BTreeSet<JobNumber>,
     keys: KeysInEntry,
+    /// The queues that this entry may have deleted so far.
+    deleted: BTreeSet<QueueNumber>,
     /// How much of [`MAX_SCANNED`] is used.
     scanned: usize,
     /// How much of [`MAX_TICK_BYTES`] is used.
@@ -151,6 +158,7 @@ impl Proposal {
             entered: BTreeSet::new(),
             freed_keys: BTreeSet::new(),
             keys: KeysInEntry::default(),
+            deleted: BTreeSet::new(),
             scanned: 0,
             tick_bytes: 0,
             is_in_run: false,
@@ -159,7 +167,7 @@ impl Proposal {
 
         builder.begin_term();
         builder.revoke_expired_leases();
-        let request_bytes = builder.add_selected_page();
+        let request_bytes = builder.add_first_request();
         builder.return_before_fewer_attempts();
         builder.return_before_restores();
         builder.add_outcomes();
@@ -194,11 +202,11 @@ impl Builder<'_> {
         self.agenda.singleton_leases.revoke_expired(self.state.singletons(), ops);
     }
 
-    /// Adds the oldest change of a selection, and returns its weight. It goes before all else that changes jobs, so each of
-    /// its jobs is still as the state shows it when the change is applied.
-    fn add_selected_page(&mut self) -> usize {
+    /// Adds the oldest change of a selection or deletion of a queue, and returns its weight. It goes before all else that changes
+    /// jobs, so its jobs are still as the state shows them when it is applied.
+    fn add_first_request(&mut self) -> usize {
         let requests = &mut self.agenda.requests;
-        let position = requests.iter().position(|(request, _)| request.selection().is_some());
+        let position = requests.iter().position(|(request, _)| request.begins_entry());
         let Some((request, requester)) = position.and_then(|at| requests.remove(at)) else {
             return 0;
         };
@@ -356,8 +364,8 @@ impl Builder<'_> {
             let must_wait = match request {
                 // The answer promises that the reported outcomes are committed, so the request waits for the last of them.
                 Request::Outcomes(_) => !self.agenda.outcomes.is_empty(),
-                // A further page of a selection begins the next entry.
-                _ if request.selection().is_some() => true,
+                // An entry has only one such request.
+                _ if request.begins_entry() => true,
                 // A bundle with a publish that this entry cannot take comes first in the next one.
                 _ => {
                     bytes > MAX_REQUEST_BYTES
@@ -398,7 +406,7 @@ impl Builder<'_> {
                 let mut logged = Vec::new();
                 let mut steps = Vec::new();
                 if is_new {
-                    logged = LoggedCommand::among(&commands);
+                    logged = LoggedCommand::among(self.state, &commands);
                     steps = self.resolve_all(commands);
                 }
 
@@ -464,6 +472,13 @@ impl Builder<'_> {
             self.admission.on_command(command);
             return self.change_selected(page);
         }
+        if let [command @ Command { action: Action::DeleteWithJobs { has_begun }, .. }] =
+            &commands[..]
+        {
+            self.fan_out.on_command(&command.action);
+            self.admission.on_command(command);
+            return self.delete_with_jobs(&command.queue, *has_begun);
+        }
 
         let count = commands.len();
         let mut steps = Vec::with_capacity(count);
@@ -526,7 +541,8 @@ impl Builder<'_> {
         Step::Push { queue: push.queue, job: NewJob::new(holder), payload: NO_PAYLOAD, lend: false }
     }
 
-    /// Returns the outcome and the reason for a push or a publish that is refused because of its own size or id.
+    /// Returns the outcome and the reason for a push or a publish that is refused because of its own size or id, or for lack
+    /// of its queue.
     fn refusal_of_job(&self, command: &Command) -> Option<(Outcome, String)> {
         let (Action::Push { size, .. } | Action::Publish { size, .. }) = command.action else {
             return None;
@@ -536,10 +552,23 @@ impl Builder<'_> {
         if size > limit {
             return Some((Outcome::TooLarge { limit }, "an earlier job was too large".into()));
         }
+        // Its client then asks for room, and is told of the deletion unless somebody has opened the queue again.
+        if self.is_waiting_push_without_queue(command) {
+            return Some((Outcome::Full, DELETED.into()));
+        }
         if holds_up_list(self.state, command) {
             return Some((Outcome::Full, STOPPING.into()));
         }
         Some((Outcome::Full, self.admission.why_too_large(command)?))
+    }
+
+    fn is_waiting_push_without_queue(&self, command: &Command) -> bool {
+        if command.attempt.is_none() || !matches!(command.action, Action::Push { .. }) {
+            return false;
+        }
+
+        let queue = self.state.number_of(&command.queue);
+        queue.is_none_or(|queue| self.deleted.contains(&queue))
     }
 
     /// Turns a command into its step. The queue has no number if it does not exist before this entry.
@@ -600,11 +629,13 @@ impl Builder<'_> {
             (Action::ResumeRestored, _) => Step::ResumeRestored(name),
             (Action::SetBound(bound), _) => Step::SetBound(name, bound),
             (Action::RunNow(id), _) => Step::RunNow(name, id),
-            // They would create the queue again, without its bound and its pause.
             (Action::Delete, Some(queue)) if self.agenda.room.expects_pushes(&name, queue) => {
                 Step::Answer(Outcome::HasJobs)
             }
-            (Action::Delete, _) => Step::Delete(name),
+            (Action::Delete, queue) => {
+                self.deleted.extend(queue);
+                Step::Delete(name)
+            }
             (Action::Adopt(settings, pause), _) => Step::Adopt(name, settings, pause),
             (Action::Release(jobs, keep), _) => Step::Release(jobs, keep),
             (Action::Change(change, cursor), Some(queue)) => {
@@ -624,8 +655,10 @@ impl Builder<'_> {
             (Action::RetryGroup(group, cursor), Some(queue)) => {
                 self.retry_group(queue, &group, cursor)
             }
-            // `Request::check` refuses a selection among other commands.
-            (Action::ChangeSelected(_), _) => Step::Answer(Outcome::OutOfTurn),
+            // These need a bundle of their own.
+            (Action::ChangeSelected(_) | Action::DeleteWithJobs { .. }, _) => {
+                Step::Answer(Outcome::OutOfTurn)
+            }
             (Action::Change(..) | Action::RetryGroup(..) | Action::RunSchedule(..), None) => {
                 Step::Answer(Outcome::NoQueue)
             }
@@ -953,7 +986,6 @@ impl Builder<'_> {
         change: QueueChange,
         cursor: Option<Cursor>,
     ) -> Step {
-        const IDLE: &[JobState] = &[JobState::Waiting, JobState::Delayed, JobState::Failed];
         const FAILED: &[JobState] = &[JobState::Failed];
 
         let range = cursor.unwrap_or(self.first_cursor());
@@ -1003,6 +1035,27 @@ impl Builder<'_> {
             self.prepare_discard(queue, jobs);
         }
         steps
+    }
+
+    fn delete_with_jobs(&mut self, name: &Namespace, has_begun: bool) -> Vec<Step> {
+        let Some(queue) = self.state.number_of(name) else {
+            return vec![Step::Answer(Outcome::NoQueue)];
+        };
+        if let Some(outcome) = deletion::obstacle(self.agenda, self.state, name, queue, has_begun) {
+            return vec![Step::Answer(outcome)];
+        }
+
+        let (jobs, rest) = self.scan(queue, IDLE, self.first_cursor(), None);
+        self.prepare_discard(queue, &jobs);
+        let discard = Step::Discard(jobs, rest);
+
+        // A job that began before the next entry would keep the queue, with some of its jobs gone.
+        if rest.is_some() {
+            return vec![discard, Step::SetPaused(name.clone(), true)];
+        }
+
+        self.deleted.insert(queue);
+        vec![discard, Step::Delete(name.clone())]
     }
 
     fn prepare_discard(&mut self, queue: QueueNumber, jobs: &[JobNumber]) {

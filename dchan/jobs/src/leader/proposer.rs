@@ -22,7 +22,7 @@ use tokio::{
 use super::{
     Leader,
     agenda::Agenda,
-    feeder,
+    deletion, feeder,
     proposal::{Conditions, Proposal, Waiter},
     refusals::{self, BundleOutline},
 };
@@ -324,6 +324,8 @@ fn answer(
                 Some(Verdict::Applied(mut outcomes)) => {
                     if bundle.is_selection {
                         outcomes = vec![sum_up(&outcomes)];
+                    } else if bundle.is_deletion {
+                        outcomes = vec![deletion::sum_up(&outcomes)];
                     }
                     for command in &logged {
                         if let Some(outcome) = outcomes.get(command.position) {

@@ -31,6 +31,8 @@ pub(super) struct BundleOutline {
     is_new: bool,
     /// Its only command changes a selection, in any number of steps.
     pub(super) is_selection: bool,
+    /// Its only command deletes a queue with its jobs, in up to two steps.
+    pub(super) is_deletion: bool,
     /// The positions of the commands that wait for room after a refusal.
     waiting: Vec<usize>,
 }
@@ -44,6 +46,10 @@ impl BundleOutline {
             is_ordered: matches!(commands, [Command { action: Action::BeginRun, .. }, ..]),
             is_new,
             is_selection: matches!(commands, [Command { action: Action::ChangeSelected(_), .. }]),
+            is_deletion: matches!(
+                commands,
+                [Command { action: Action::DeleteWithJobs { .. }, .. }]
+            ),
             waiting: (0..commands.len()).filter(|at| commands[*at].attempt.is_some()).collect(),
         }
     }

@@ -18,7 +18,7 @@ use tokio::{
 use super::{Leader, admission::Admission};
 use crate::{
     entry::{NewJob, Role},
-    protocol::{Action, Answer, Attempt, Command, RoomRequest},
+    protocol::{Action, Answer, Attempt, Command, DELETED, RoomRequest},
     state::{QueueNumber, State},
 };
 
@@ -62,9 +62,8 @@ pub(super) async fn answer(leader: &Leader, request: RoomRequest) -> Option<Answ
         return None;
     }
 
-    // The push would create the queue again, without its bound.
     if !request.is_topic && leader.raft.read(|state| state.number_of(&request.name)).is_none() {
-        return Some(Answer::Refused("the queue was deleted during the wait for room".into()));
+        return Some(Answer::Refused(DELETED.into()));
     }
 
     let (grant, granted) = oneshot::channel();

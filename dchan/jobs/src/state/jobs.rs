@@ -483,6 +483,11 @@ impl Jobs {
         Phase::ALL.into_iter().map(|phase| self.count(queue, phase)).sum()
     }
 
+    /// Returns whether a queue has dead jobs that are not swept yet.
+    pub(crate) fn has_dead(&self, queue: QueueNumber) -> bool {
+        self.tombstones.has_queue(queue)
+    }
+
     /// Returns the newest job of a queue, even if it is dead.
     pub(super) fn last_of(&self, queue: QueueNumber) -> Option<JobNumber> {
         Phase::ALL

@@ -91,7 +91,7 @@ impl<'a> QueueStore<'a> {
     /// Deletes a queue, and returns the number of its jobs.
     pub(crate) async fn delete(&self, queue: &Namespace) -> Result<usize, QueueError> {
         match self {
-            Self::Replicated(client) => Ok(client.delete_with_sources(queue).await?),
+            Self::Replicated(client) => Ok(client.delete(queue).await?),
             Self::Local(queues) => queues.delete(queue).await,
         }
     }

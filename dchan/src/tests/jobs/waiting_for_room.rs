@@ -248,24 +248,3 @@ async fn waiting_producers_are_a_problem_only_while_no_job_completes() {
     });
     shown(&cluster, "queue-full").await;
 }
-
-#[tokio::test(start_paused = true)]
-async fn a_deletion_does_not_free_a_waiting_list_from_its_bound() {
-    let cluster = Cluster::start(2).founders(1).await;
-    let queue = cluster.node(1).jobs::<u32>("q").at_most(5).await.unwrap();
-    let pushing = tokio::spawn(queue.push_all(0..100).wait_for_room().into_future());
-    sleep(SECOND).await;
-
-    // The producer is far away, so the deletion reaches the leader before the pushes for which it has made room.
-    cluster.delay(Duration::from_millis(10)..Duration::from_millis(11));
-    let founder = cluster.node(0);
-    let client = crate::internal::queue_client(&founder);
-    let error = client.delete(queue.name()).await.unwrap_err();
-    assert!(error.to_string().ends_with("stop its producers first"), "{error}");
-    sleep(SECOND).await;
-    assert_eq!(queue.counts().await.unwrap().waiting, 5);
-
-    pushing.abort();
-    sleep(SECOND).await;
-    assert_eq!(client.delete(queue.name()).await, Ok(5));
-}

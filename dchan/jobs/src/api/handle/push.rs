@@ -137,7 +137,8 @@ impl<T> ReplicatedPush<T> {
     ///
     /// The producers that wait take turns, and hold up no other push of their node. A delay and an expiry count from the end
     /// of the wait. That has no time limit, but fails like any push with [`PushError::NoQuorum`] if no leader answers, or if
-    /// the node stops. It fails with [`PushError::Refused`] if the leader runs a release before 0.7.
+    /// the node stops. It fails with [`PushError::Refused`] if the leader runs a release before 0.7, or if the queue was
+    /// deleted. Unlike other pushes, it does not create the queue again, which would lack its bound.
     ///
     /// # Cancel safety
     ///
