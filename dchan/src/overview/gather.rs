@@ -19,7 +19,7 @@ use tokio::{
 };
 
 use super::{
-    losses::{LOSS_RETENTION, MIN_LOSS_SILENCE},
+    losses::{LOSS_RETENTION, MIN_LOSS_SILENCE, channels_of},
     service::ask,
 };
 use crate::node_name::node_name;
@@ -60,6 +60,8 @@ pub(super) struct KnownNode {
     pub(super) is_silent: bool,
     /// When the node was last in the view, it had been silent for [`MIN_LOSS_SILENCE`] without a graceful shutdown.
     seems_failed: bool,
+    /// The channels that the node received from, if it was silent when it was last in the view.
+    channels: Vec<String>,
 }
 
 impl KnownNode {
@@ -72,13 +74,22 @@ impl KnownNode {
             heard: now,
             is_silent: true,
             seems_failed: false,
+            channels: Vec::new(),
         }
     }
 
     #[cfg(test)]
     pub(super) fn answering(report: Report) -> Self {
         let (addr, report, heard) = (String::new(), Some(report), Instant::now());
-        Self { addr, name: String::new(), report, heard, is_silent: false, seems_failed: false }
+        Self {
+            addr,
+            name: String::new(),
+            report,
+            heard,
+            is_silent: false,
+            seems_failed: false,
+            channels: Vec::new(),
+        }
     }
 
     /// Returns for how many seconds the node has not answered, or 0 if it has answered the last question.
@@ -148,12 +159,28 @@ impl Known {
         });
     }
 
+    /// Returns whether the silent or lost node at `addr` has received from a channel or a queue.
+    pub(super) fn had_receiver(&self, addr: &str, channel: &str) -> bool {
+        let silent = self.nodes.values().filter(|known| known.addr == addr);
+        let reports = self.nodes.values().flat_map(|known| &known.report);
+        let lost = reports.flat_map(|report| &report.losses).filter(|loss| loss.addr == addr);
+
+        let mut channels = silent
+            .flat_map(|known| &known.channels)
+            .chain(lost.flat_map(|loss| &loss.channels));
+        channels.any(|name| name == channel)
+    }
+
     /// Tells nodes that have failed from those that are shutting down, which also miss a question or two.
     fn mark_failed(&mut self, node: &Node, view: &View) {
         let outages = outages(node);
+        let mut channels =
+            channels_of(view, |id| self.nodes.get(&id).is_some_and(|known| known.is_silent));
+
         for (id, known) in self.nodes.iter_mut().filter(|(id, _)| view.nodes.contains_key(*id)) {
             let has_left = outages.get(id).is_some_and(|outage| outage.has_left);
             known.seems_failed = !has_left && known.silence() >= MIN_LOSS_SILENCE.as_secs_f64();
+            known.channels = channels.remove(id).unwrap_or_default();
         }
     }
 

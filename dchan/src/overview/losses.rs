@@ -21,6 +21,8 @@ pub(super) const LOSS_RETENTION: Duration = Duration::from_secs(600);
 /// A node that leaves the view is lost if it has been silent for this long, and has not shut down gracefully.
 pub(super) const MIN_LOSS_SILENCE: Duration = Duration::from_secs(2);
 const MAX_LOSSES: usize = 100;
+/// So many channels of an absent node are remembered.
+const MAX_CHANNELS: usize = 32;
 const CHECK_PERIOD: Duration = Duration::from_secs(1);
 
 /// The nodes that were lost recently, oldest first.
@@ -34,6 +36,7 @@ struct Loss {
     node: NodeId,
     addr: Addr,
     name: String,
+    channels: Vec<String>,
     at: Instant,
 }
 
@@ -71,6 +74,7 @@ impl Losses {
                 node: loss.node,
                 addr: loss.addr.to_string(),
                 name: loss.name.clone(),
+                channels: loss.channels.clone(),
                 age: loss.at.elapsed().as_secs_f64(),
             })
             .collect()
@@ -93,6 +97,9 @@ impl Losses {
                     node: *node,
                     addr: entry.addr.clone(),
                     name: node_name(entry).into(),
+                    channels: channels_of(before, |id| id == *node)
+                        .remove(node)
+                        .unwrap_or_default(),
                     at: Instant::now(),
                 });
             }
@@ -107,4 +114,26 @@ impl Losses {
             !is_back && loss.at.elapsed() < LOSS_RETENTION
         });
     }
+}
+
+/// Returns the channels and queues for which the view lists a receiver or a worker, for each of the chosen nodes.
+pub(super) fn channels_of(
+    view: &View,
+    is_chosen: impl Fn(NodeId) -> bool,
+) -> BTreeMap<NodeId, Vec<String>> {
+    let mut all = BTreeMap::<_, Vec<String>>::new();
+    for ((channel, _), node) in &view.receivers {
+        // The names of services and private channels begin with a control character.
+        if !is_chosen(*node) || channel.as_str().starts_with(char::is_control) {
+            continue;
+        }
+
+        // The receivers of one channel follow each other.
+        let channels = all.entry(*node).or_default();
+        let is_repeat = channels.last().is_some_and(|last| last == channel.as_str());
+        if !is_repeat && channels.len() < MAX_CHANNELS {
+            channels.push(channel.as_str().into());
+        }
+    }
+    all
 }

@@ -189,7 +189,7 @@ impl Overview {
                 self.debouncer.forget(troubles::Kind::QueuesNoLeader);
             }
             let lasting = self.debouncer.filter(Instant::now(), found);
-            snapshot.troubles = troubles::merge_effects(lasting, &snapshot.nodes);
+            snapshot.troubles = troubles::merge_effects(lasting, &snapshot.nodes, &self.known);
 
             // A node is undecided if it has not answered, but has not been silent for long enough to be reported.
             let is_undecided = snapshot.nodes.iter().any(troubles::is_undecided);

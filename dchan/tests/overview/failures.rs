@@ -151,3 +151,42 @@ async fn a_job_that_no_worker_could_decode_is_no_problem_once_it_is_gone() {
     numbers.push(7).unique("k").replace().await.unwrap();
     until_gone(&node, "unreadable").await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_new_failure_hides_no_earlier_reason() {
+    let hour = Duration::from_secs(3600);
+    let cluster = Cluster::start(2).founders(1).await;
+    let node = cluster.node(0);
+    let queue = node.jobs::<u32>("q").retry_after(hour..=hour).await.unwrap();
+    queue.push_all(0..100).await.unwrap();
+    let mut worker = cluster.node(1).worker::<u32>("q").at_once(1).await.unwrap();
+    let mut next = async || worker.recv().await.unwrap().unwrap();
+
+    next().await.refuse("no such user");
+    for _ in 0..10 {
+        next().await.fail("no route");
+    }
+    next().await.done();
+    for _ in 0..6 {
+        next().await.fail("disk full");
+    }
+
+    // The streak is a warning while the worker has completed a job lately, and critical after that.
+    for streak in ["jobs-fail", "all-fail"] {
+        let has_streak = |seen: &Snapshot| {
+            channel(seen, "q").filter(|row| row.later >= Some(16))?;
+            seen.troubles
+                .iter()
+                .any(|trouble| trouble.kind == streak)
+                .then(|| seen.troubles.clone())
+        };
+        let troubles = until(&mut node.overview(), has_streak).await;
+        for reason in ["no such user", "no route", "disk full"] {
+            let quoting = troubles.iter().filter(|trouble| trouble.why.contains(reason));
+            assert_eq!(quoting.count(), 1, "{reason} in {troubles:#?}");
+        }
+
+        tokio::time::sleep(Duration::from_secs(90)).await;
+        next().await.fail("disk full");
+    }
+}

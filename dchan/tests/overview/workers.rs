@@ -2,7 +2,10 @@
 
 use std::{future::pending, time::Duration};
 
-use dchan::{Job, JobEnd, JobId, JobStatus, Node, ReplicatedQueue, Worker, testing::Cluster};
+use dchan::{
+    Job, JobEnd, JobId, JobStatus, Node, ReplicatedQueue, Worker, overview::Snapshot,
+    testing::Cluster,
+};
 use tokio::time::{sleep, timeout};
 
 use super::{channel, kinds, trouble, until, until_gone};
@@ -147,6 +150,70 @@ async fn a_job_that_kills_its_workers_is_named_and_its_neighbour_is_not() {
     until_cancel_is_advised(&node).await;
     queue.cancel(POISON_ID).await.unwrap();
     until_gone(&node, "workers-die").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_crash_loop_absorbs_its_dead_workers_and_no_other_node() {
+    const BYSTANDER: usize = 3;
+    let cluster = Cluster::start(4).founders(1).await;
+    let node = cluster.node(1);
+    let queue = node.jobs("q").attempts(100).await.unwrap();
+    queue.push(POISON).id(POISON_ID).await.unwrap();
+    for _ in 0..3 {
+        crash_with(&cluster, WORKER, 1).await;
+    }
+
+    // Its supervisor does not restart the next worker, which is silent at first and then lost.
+    let mut overview = node.overview();
+    let mut last = worker(&cluster.node(WORKER), 1).await;
+    let _poison = next(&mut last).await;
+    cluster.kill(WORKER).await;
+    sleep(Duration::from_secs(1)).await;
+    for effect in ["silent", "lost"] {
+        let merged = until(&mut overview, |seen| {
+            let first = seen.troubles.first()?;
+            assert!(
+                seen.troubles.len() == 1 && first.kind == "workers-die",
+                "{:#?}",
+                seen.troubles
+            );
+            first.includes.iter().any(|kind| kind == effect).then(|| first.clone())
+        })
+        .await;
+        assert!(
+            merged.why.contains("node-2:7001") && merged.todo.contains("--cancel"),
+            "{merged:?}"
+        );
+    }
+    assert_eq!(kinds(&node).await, ["workers-die"], "for an observer that has not seen the worker");
+
+    cluster.kill(BYSTANDER).await;
+    assert!(trouble(&mut overview, "lost").await.what.contains("node-3:7001"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_jobs_that_a_crash_loop_has_lost_hide_no_other_retries() {
+    let (cluster, node, queue) = start().await;
+    let hour = MINUTE * 60;
+    queue.push_all(0..10).retry_after(hour..=hour).await.unwrap();
+    let mut failing = worker(&cluster.node(WORKER), 1).await;
+    for _ in 0..10 {
+        next(&mut failing).await.fail("no route");
+    }
+    drop(failing);
+
+    // Each lost job waits for a random part of a minute, so many more than ten wait at first.
+    queue.push_all(0..60).retry_after(hour..=hour).await.unwrap();
+    for _ in 0..3 {
+        crash_with(&cluster, WORKER, 60).await;
+    }
+    let while_most_wait = |seen: &Snapshot| {
+        let row = channel(seen, "q")?;
+        let has_loop = seen.troubles.iter().any(|trouble| trouble.kind == "workers-die");
+        (has_loop && row.later > Some(25)).then(|| seen.troubles.clone())
+    };
+    let troubles = until(&mut node.overview(), while_most_wait).await;
+    assert!(troubles.iter().any(|trouble| trouble.why == "“no route”"), "{troubles:#?}");
 }
 
 async fn until_cancel_is_advised(node: &Node) {

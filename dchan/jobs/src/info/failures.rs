@@ -4,7 +4,7 @@
 
 use std::{cmp::Reverse, sync::Arc};
 
-use dchan_core::internal::environment;
+use dchan_core::internal::{environment, retry::Cause};
 use dchan_report::internal::{
     QueueReport, ReasonCounter, ReasonGroup, group_reasons, reason_matches,
 };
@@ -30,6 +30,8 @@ const JOBS_PER_LONG_ROW: usize = 20;
 const JOBS_PER_SHORT_ROW: usize = 3;
 /// A count of many delayed jobs is followed by a pause of so many times its length.
 const RETRIED_PAUSE_FACTOR: u32 = 10;
+/// The age that a report gives until the first count has ended. Observers wait for any count that is too old.
+const NEVER_COUNTED: f64 = f64::MAX;
 
 /// Held during a count in the background, so that all queues of a process together take one core at most.
 static BACKGROUND_TURN: Mutex<()> = Mutex::new(());
@@ -45,7 +47,8 @@ struct Cached {
 }
 
 struct Count {
-    version: FailureVersion,
+    /// Delayed jobs have none, because no counter tells whether they have changed.
+    version: Option<FailureVersion>,
     /// The members of a row are its last failures, the newest first.
     rows: Vec<ReasonGroup<Reverse<Failure>>>,
     /// No failure after this one is counted.
@@ -112,13 +115,16 @@ impl ReasonCache {
             return Vec::new();
         }
 
-        self.refresh(version, read);
-        let Some(count) = self.0.lock().last.clone() else {
-            report.failed_age = f64::MAX;
+        if self.last().is_none_or(|last| last.version != Some(version)) {
+            self.count_again(version.jobs, Some(version), read);
+        }
+
+        let Some(count) = self.last() else {
+            report.failed_age = NEVER_COUNTED;
             return Vec::new();
         };
         report.failed_until = Some(count.until);
-        if count.version != version {
+        if count.version != Some(version) {
             report.failed_age = count.began.elapsed().as_secs_f64();
         }
 
@@ -153,47 +159,55 @@ impl ReasonCache {
             return;
         }
 
-        // No counter tells whether the delayed jobs have changed, so each count gets a new version.
-        let last = self.0.lock().last.clone();
-        let failures = last.as_ref().map_or(0, |last| last.version.failures + 1);
-        let is_due = last.is_none_or(|last| {
-            last.ended.elapsed() >= (last.ended - last.began) * RETRIED_PAUSE_FACTOR
-        });
+        let before = self.last();
+        let is_due = before.as_ref().is_none_or(|last| last.has_paused(RETRIED_PAUSE_FACTOR));
         if is_due || jobs <= MAX_AWAITED_JOBS {
-            self.refresh(FailureVersion { jobs, failures, last: None }, read);
+            self.count_again(jobs, None, read);
         }
 
-        let Some(count) = self.0.lock().last.clone() else {
-            report.retried_age = f64::MAX;
+        let Some(count) = self.last() else {
+            report.retried_age = NEVER_COUNTED;
             return;
         };
         // Nobody should wait for a count that is not under way.
-        if is_due && count.version.failures != failures {
+        let is_unchanged = before.is_some_and(|before| Arc::ptr_eq(&before, &count));
+        if is_due && is_unchanged {
             report.retried_age = count.began.elapsed().as_secs_f64();
         }
 
-        let retried = count.rows.iter().filter(|row| !row.reason.is_empty());
+        // A crash loop explains the jobs that it has lost, which must not hide those with another reason.
+        let is_explained =
+            |reason: &str| report.crash_loop.is_some() && Cause::of(reason).is_loss();
+        let retried = count
+            .rows
+            .iter()
+            .filter(|row| !row.reason.is_empty() && !is_explained(&row.reason));
         let largest = retried.min_by_key(|row| Reverse(row.count));
         report.retried = largest.map(|row| (row.reason.clone(), row.count));
     }
 
-    /// Counts again if the failed jobs have changed, or begins to if they are many.
-    fn refresh(&self, version: FailureVersion, read: impl Fn(u64) -> FailurePage + Send + 'static) {
+    fn last(&self) -> Option<Arc<Count>> {
+        self.0.lock().last.clone()
+    }
+
+    /// Counts about so many jobs now, or begins to if they are many.
+    fn count_again(
+        &self,
+        jobs: usize,
+        version: Option<FailureVersion>,
+        read: impl Fn(u64) -> FailurePage + Send + 'static,
+    ) {
         let mut cached = self.0.lock();
-        if cached.is_counting || cached.last.as_ref().is_some_and(|last| last.version == version) {
+        if cached.is_counting {
             return;
         }
-        if version.jobs <= MAX_AWAITED_JOBS {
-            cached.last = Some(Arc::new(Count::take(version, &read)));
+        if jobs <= MAX_AWAITED_JOBS {
+            cached.last = Some(Arc::new(Count::take(jobs, version, &read)));
             return;
         }
 
         // While jobs keep failing, each count is followed by a pause of its own length.
-        if cached
-            .last
-            .as_ref()
-            .is_some_and(|last| last.ended.elapsed() < last.ended - last.began)
-        {
+        if cached.last.as_ref().is_some_and(|last| !last.has_paused(1)) {
             return;
         }
 
@@ -202,7 +216,7 @@ impl ReasonCache {
         environment::spawn_reading(move || {
             let _turn = BACKGROUND_TURN.lock();
             // An empty page ends the count, which must not keep a closed queue open.
-            let count = Count::take(version, &|first| match cache.upgrade() {
+            let count = Count::take(jobs, version, &|first| match cache.upgrade() {
                 Some(_) => read(first),
                 None => Vec::new(),
             });
@@ -215,11 +229,15 @@ impl ReasonCache {
 }
 
 impl Count {
-    fn take(version: FailureVersion, read: &dyn Fn(u64) -> FailurePage) -> Self {
+    fn take(
+        jobs: usize,
+        version: Option<FailureVersion>,
+        read: &dyn Fn(u64) -> FailurePage,
+    ) -> Self {
         let began = Instant::now();
 
         // Hashed numbers choose the sample, because reasons can alternate with any period.
-        let stride = version.jobs.div_ceil(SAMPLE_LEN) as u64;
+        let stride = jobs.div_ceil(SAMPLE_LEN) as u64;
         let mut sample = Vec::new();
         let mut until = 0;
         for (failure, reason) in pages(read).flatten() {
@@ -249,6 +267,11 @@ impl Count {
 
         let rows = counter.into_rows(MAX_SHOWN_FAMILIES);
         Self { version, rows, until, began, ended: Instant::now() }
+    }
+
+    /// Returns whether so many times its length have passed since the count.
+    fn has_paused(&self, factor: u32) -> bool {
+        self.ended.elapsed() >= (self.ended - self.began) * factor
     }
 }
 

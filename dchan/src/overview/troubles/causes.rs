@@ -2,41 +2,45 @@
 //!
 //! This follows the debouncer. An *effect* therefore stays on display until the problem that explains it appears.
 
-use super::{CRITICAL, Kind, Trouble, replicated::RECOVERY_NOTE, sort};
-use crate::overview::NodeRow;
+use super::{CRITICAL, Kind, Trouble, count, replicated::RECOVERY_NOTE, sort};
+use crate::overview::{NodeRow, gather::Known};
+
+/// The widest causes come first.
+const CAUSES: [Kind; 6] = [
+    Kind::NoLeader,
+    Kind::QueuesNoLeader,
+    Kind::CopyMissing,
+    Kind::CommandFails,
+    Kind::WorkersDie,
+    Kind::QueueFull,
+];
 
 /// Moves each problem that another one explains into that one.
 pub(in crate::overview) fn merge_effects(
     mut troubles: Vec<Trouble>,
     nodes: &[NodeRow],
+    known: &Known,
 ) -> Vec<Trouble> {
-    // The widest causes come first.
-    for kind in
-        [Kind::NoLeader, Kind::QueuesNoLeader, Kind::CopyMissing, Kind::WorkersDie, Kind::QueueFull]
-    {
-        let (mut causes, others): (Vec<_>, Vec<_>) =
-            troubles.into_iter().partition(|trouble| trouble.is(kind));
-
-        troubles = Vec::new();
-        for other in others {
-            match causes.iter_mut().find(|cause| explains(cause, &other, nodes)) {
-                Some(cause) => include(cause, other),
-                None => troubles.push(other),
-            }
+    for kind in CAUSES {
+        let causes: Vec<_> = troubles.extract_if(.., |trouble| trouble.is(kind)).collect();
+        for mut cause in causes {
+            let effects =
+                troubles.extract_if(.., |other| explains(&cause, other, nodes, known)).collect();
+            include(&mut cause, effects);
+            troubles.push(cause);
         }
-        troubles.extend(causes);
     }
 
     sort(&mut troubles);
     troubles
 }
 
-fn explains(cause: &Trouble, effect: &Trouble, nodes: &[NodeRow]) -> bool {
-    let shares_row = effect.on.iter().any(|row| cause.on.contains(row));
+fn explains(cause: &Trouble, effect: &Trouble, nodes: &[NodeRow], known: &Known) -> bool {
     let Some(kinds) = Kind::of(cause).zip(Kind::of(effect)) else {
         return false;
     };
 
+    let shares_row = effect.on.iter().any(|row| cause.on.contains(row));
     match kinds {
         (Kind::NoLeader, Kind::QueuesNoLeader) => true,
         (
@@ -47,7 +51,10 @@ fn explains(cause: &Trouble, effect: &Trouble, nodes: &[NodeRow]) -> bool {
         (Kind::CopyMissing, Kind::Silent) => shares_row && is_dead_founder(effect, nodes),
         (Kind::CopyMissing, Kind::FounderDown) => shares_row,
         // Further workers would die too.
-        (Kind::WorkersDie, Kind::NoWorkers | Kind::Behind) => shares_row,
+        (Kind::CommandFails | Kind::WorkersDie, Kind::NoWorkers | Kind::Behind) => shares_row,
+        (Kind::WorkersDie, Kind::Silent | Kind::Lost) => {
+            effect.rows("node").all(|addr| is_dead_worker(addr, cause, nodes, known))
+        }
         (Kind::QueueFull, Kind::NoWorkers | Kind::Behind) => shares_row && cause.level == CRITICAL,
         _ => false,
     }
@@ -56,11 +63,48 @@ fn explains(cause: &Trouble, effect: &Trouble, nodes: &[NodeRow]) -> bool {
 /// A silent founder that other nodes can reach needs other advice than to start it.
 fn is_dead_founder(silence: &Trouble, nodes: &[NodeRow]) -> bool {
     let mut dead = nodes.iter().filter(|node| node.votes && node.hears == 0);
-    dead.any(|node| silence.on.contains(&format!("node/{}", node.name)))
+    dead.any(|node| silence.rows("node").any(|addr| addr == node.name))
 }
 
-fn include(cause: &mut Trouble, effect: Trouble) {
-    match Kind::of(&effect) {
+/// Returns whether the absent node at `addr` has worked for the queue of a crash loop. A founder is a problem of its own, and
+/// so is a silent node that others can reach.
+fn is_dead_worker(addr: &str, crash_loop: &Trouble, nodes: &[NodeRow], known: &Known) -> bool {
+    let mut rows = nodes.iter().filter(|node| node.name == addr);
+    if rows.any(|node| node.votes || (node.silent > 0.0 && node.hears > 0)) {
+        return false;
+    }
+
+    crash_loop.rows("channel").any(|queue| known.had_receiver(addr, queue))
+}
+
+fn include(cause: &mut Trouble, effects: Vec<Trouble>) {
+    // A crash loop leaves a silent node behind with each crash, so only the first one gets a sentence.
+    let mut further_silent = 0;
+
+    for effect in effects {
+        if cause.is(Kind::WorkersDie)
+            && effect.is(Kind::Silent)
+            && cause.includes.contains(&effect.kind)
+        {
+            further_silent += 1;
+        } else {
+            add_evidence(cause, &effect);
+        }
+
+        cause.level = cause.level.max(effect.level);
+        add_new(&mut cause.on, effect.on);
+        add_new(&mut cause.cells, effect.cells);
+        add_new(&mut cause.includes, vec![effect.kind]);
+    }
+
+    if further_silent > 0 {
+        cause.why +=
+            &format!(" There is no response from {} either.", count(further_silent, "more worker"));
+    }
+}
+
+fn add_evidence(cause: &mut Trouble, effect: &Trouble) {
+    match Kind::of(effect) {
         Some(Kind::QueuesNoLeader) => {
             cause.why += " The replicated queues have no leader either. ";
             cause.why += effect.why.trim_end_matches(RECOVERY_NOTE);
@@ -68,16 +112,11 @@ fn include(cause: &mut Trouble, effect: Trouble) {
         // The lack of a leader names its founders itself.
         _ if cause.is(Kind::NoLeader) || cause.is(Kind::QueuesNoLeader) => {}
         // These begin with a name or a number.
-        Some(Kind::Silent | Kind::NoWorkers | Kind::Behind) => {
+        Some(Kind::Silent | Kind::Lost | Kind::NoWorkers | Kind::Behind) => {
             cause.why += &format!(" {}.", effect.what)
         }
         _ => cause.why += &format!(" Also, {}.", effect.what),
     }
-
-    cause.level = cause.level.max(effect.level);
-    add_new(&mut cause.on, effect.on);
-    add_new(&mut cause.cells, effect.cells);
-    add_new(&mut cause.includes, vec![effect.kind]);
 }
 
 fn add_new(all: &mut Vec<String>, more: Vec<String>) {

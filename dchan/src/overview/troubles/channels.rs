@@ -42,10 +42,8 @@ pub(super) fn find(row: &ChannelRow, parts: Option<&ChannelParts<'_>>) -> Vec<Tr
         troubles.extend(workers::stuck(row, parts));
     }
 
-    let unreadable = unreadable(row, parts);
-    let has_unreadable = unreadable.is_some();
-    troubles.extend(unreadable);
-    troubles.extend(failures::find(row, parts, has_unreadable));
+    troubles.extend(unreadable(row, parts));
+    troubles.extend(failures::find(row, parts));
     troubles
 }
 
@@ -167,8 +165,8 @@ fn no_workers(row: &ChannelRow, queue: Option<&QueueReport>) -> Option<Trouble> 
             are_waiting(row.waiting, "job", &format!(" of {name}")) + ", but there is no worker";
         let for_subscriber = queue.and_then(|queue| room::advice_if_abandoned(row, queue));
         Trouble::new(Kind::NoWorkers, what)
-            .why("The jobs are stored on disk, and wait there.")
-            .todo(for_subscriber.unwrap_or_else(|| format!("Start a worker for {name}.")))
+            .why("The jobs are stored on disk, and wait there. Deleting the queue would discard them.")
+            .todo(for_subscriber.unwrap_or_else(|| format!("Start a worker for {name}, also if that name is a typo.")))
     } else {
         let what = are_waiting(row.waiting, "message", &format!(" of {name}"))
             + ", but there is no receiver";

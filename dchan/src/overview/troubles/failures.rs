@@ -6,10 +6,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dchan_core::JobId;
-use dchan_report::internal::{
-    FailureReport, MISSING_JOB, are_reasons_alike, group_reasons, is_loss, reason_matches,
-};
+use dchan_core::{JobId, internal::retry::Cause};
+use dchan_report::internal::{FailureReport, are_reasons_alike, group_reasons, reason_matches};
 
 use super::{Kind, Trouble, count, jobs_command, quoted};
 use crate::overview::{ChannelRow, ReasonRow, WorkerRow, parts::ChannelParts, units::short};
@@ -34,25 +32,53 @@ struct Worker<'a> {
     failures: &'a [FailureReport],
 }
 
-/// Returns the problems that failed attempts cause. `has_unreadable` says that jobs which no worker can decode are
-/// reported already.
-pub(super) fn find(
-    row: &ChannelRow,
-    parts: Option<&ChannelParts<'_>>,
-    has_unreadable: bool,
-) -> Vec<Trouble> {
+/// The critical problems of a queue, with the workers whose failures they quote.
+struct Blame<'a> {
+    troubles: Vec<Trouble>,
+    workers: Vec<Worker<'a>>,
+}
+
+/// The jobs that wait for a retry after one kind of error.
+struct Retries {
+    reason: String,
+    jobs: usize,
+}
+
+/// Returns the problems that failed attempts cause. One stands in for another only if it has the same reasons.
+pub(super) fn find(row: &ChannelRow, parts: Option<&ChannelParts<'_>>) -> Vec<Trouble> {
     let (failing, others): (Vec<_>, Vec<_>) =
         workers(row, parts).into_iter().partition(|worker| worker.is_failing());
-    let critical = blame(row, &failing, &others);
-    if !critical.is_empty() {
-        return critical;
+    let retries = parts.and_then(Retries::most_frequent);
+
+    let Some(Blame { mut troubles, workers }) = blame(row, &failing, &others) else {
+        return warnings(row, &failing, retries.as_ref());
+    };
+
+    let reasons = streak_reasons(&workers);
+    let is_other = |reason: &str| !reasons.iter().any(|(own, _)| are_reasons_alike(own, reason));
+    if let Some(retries) = retries.filter(|retries| is_other(&retries.reason)) {
+        troubles.push(retries.trouble(row));
+    }
+    if row.reasons.iter().any(|group| is_other(&group.reason)) {
+        troubles.extend(failed(row));
+    }
+    troubles
+}
+
+/// Returns the problems of a queue in which neither all jobs fail nor a worker is to blame.
+fn warnings(row: &ChannelRow, failing: &[Worker<'_>], retries: Option<&Retries>) -> Vec<Trouble> {
+    let mut troubles = Vec::new();
+    troubles.extend(retries.map(|retries| retries.trouble(row)));
+
+    let are_streaks_reported = retries.is_some_and(|retries| {
+        streak_reasons(failing)
+            .iter()
+            .all(|(reason, _)| are_reasons_alike(reason, &retries.reason))
+    });
+    if !are_streaks_reported {
+        troubles.extend(bad_jobs(row, failing));
     }
 
-    // Jobs that cannot be decoded also wait for a retry, and must not be reported twice.
-    let retried = if has_unreadable { None } else { retried(row, parts) };
-
-    let mut troubles = Vec::new();
-    troubles.extend(retried.or_else(|| bad_jobs(row, &failing)));
     troubles.extend(failed(row));
     troubles
 }
@@ -73,17 +99,17 @@ fn workers<'a>(row: &'a ChannelRow, parts: Option<&ChannelParts<'a>>) -> Vec<Wor
 /// Returns the critical problems, if any. If many jobs fail and no worker succeeds, the cause is something that all
 /// jobs need. If other workers succeed, a failing worker is to blame once it has failed at many jobs that do not fail
 /// there. A job that is refused or postponed on purpose counts for neither.
-fn blame(row: &ChannelRow, failing: &[Worker<'_>], others: &[Worker<'_>]) -> Vec<Trouble> {
+fn blame<'a>(row: &ChannelRow, failing: &[Worker<'a>], others: &[Worker<'a>]) -> Option<Blame<'a>> {
     let all = || failing.iter().chain(others).copied();
     if !all().any(Worker::succeeds) {
         if different_jobs(failing, |failure| !failure.is_deliberate) < MANY_JOBS {
-            return Vec::new();
+            return None;
         }
-        return vec![all_fail(row, failing)];
+        return Some(Blame { troubles: vec![all_fail(row, failing)], workers: failing.to_vec() });
     }
 
     // The workers that are to blame, by node: each node gets one problem.
-    let mut nodes = BTreeMap::<&str, Vec<Worker<'_>>>::new();
+    let mut nodes = BTreeMap::<&str, Vec<Worker<'a>>>::new();
     for worker in failing {
         let healthy: Vec<_> = all()
             .filter(|other| !std::ptr::eq(other.row, worker.row) && other.succeeds())
@@ -99,10 +125,12 @@ fn blame(row: &ChannelRow, failing: &[Worker<'_>], others: &[Worker<'_>]) -> Vec
         }
     }
 
-    nodes
-        .into_iter()
-        .map(|(node, workers)| worker_fails(row, node, &workers))
-        .collect()
+    if nodes.is_empty() {
+        return None;
+    }
+
+    let troubles = nodes.iter().map(|(node, workers)| worker_fails(row, node, workers)).collect();
+    Some(Blame { troubles, workers: nodes.into_values().flatten().collect() })
 }
 
 /// Counts the different jobs in the streaks of these workers. Only the failures that `include` accepts count.
@@ -215,8 +243,8 @@ fn bad_jobs(row: &ChannelRow, failing: &[Worker<'_>]) -> Option<Trouble> {
     Some(trouble)
 }
 
-/// Describes the consecutive failures of workers, as sentences.
-fn describe_streaks(workers: &[Worker<'_>]) -> String {
+/// Returns the reasons of the consecutive failures of workers, each with its count, the most frequent first.
+fn streak_reasons(workers: &[Worker<'_>]) -> Vec<(String, usize)> {
     let mut reasons = Vec::new();
     for worker in workers {
         // `group_reasons` merges reasons that differ only in names and numbers. It takes each reason with its number of
@@ -229,10 +257,15 @@ fn describe_streaks(workers: &[Worker<'_>]) -> String {
             reasons.push((&worker.row.reason, worker.row.fails_in_row as usize, ()));
         }
     }
-    let groups: Vec<_> = group_reasons(reasons)
+    group_reasons(reasons)
         .into_iter()
         .map(|group| (group.reason, group.count))
-        .collect();
+        .collect()
+}
+
+/// Describes the consecutive failures of workers, as sentences.
+fn describe_streaks(workers: &[Worker<'_>]) -> String {
+    let groups = streak_reasons(workers);
 
     // A worker reports only its last failures, so the reasons may cover only the end of a streak.
     let known = groups.iter().map(|(_, count)| *count).fold(0, usize::saturating_add);
@@ -334,30 +367,40 @@ fn advice_for_failed(row: &ChannelRow) -> String {
 /// missing, but so can one ordinary failover.
 fn may_kill_workers(row: &ReasonRow) -> bool {
     let was_retried = row.jobs.iter().any(|job| job.attempts > 1);
-    is_loss(&row.reason) && (row.reason != MISSING_JOB || was_retried)
+    let cause = Cause::of(&row.reason);
+    cause.is_loss() && (cause != Cause::Failover || was_retried)
 }
 
-/// Reports the most frequent reason for which jobs wait for a retry, if many do.
-fn retried(row: &ChannelRow, parts: Option<&ChannelParts<'_>>) -> Option<Trouble> {
-    let retried = parts?.queues.iter().filter_map(|(_, queue)| queue.retried.as_ref());
-    let groups = group_reasons(retried.map(|(reason, jobs)| (&**reason, *jobs, ())));
-    let largest = groups.first()?;
-    if largest.count < MANY_RETRIES {
-        return None;
+impl Retries {
+    /// Returns the most frequent reason for which jobs wait for a retry, if many do.
+    fn most_frequent(parts: &ChannelParts<'_>) -> Option<Self> {
+        let mut retried = Vec::new();
+        for (_, queue) in &parts.queues {
+            let Some((reason, jobs)) = &queue.retried else {
+                continue;
+            };
+
+            // A local queue gives a reason to the jobs that no worker can decode, which are the problem `unreadable`.
+            let are_unreadable = !queue.is_replicated && *jobs <= queue.unreadable;
+            // A leader of release 0.7 or before counts the jobs that are part of the problem `workers-die`.
+            let are_lost_in_loop = queue.crash_loop.is_some() && Cause::of(reason).is_loss();
+            if !are_unreadable && !are_lost_in_loop {
+                retried.push((&**reason, *jobs, ()));
+            }
+        }
+
+        let largest = group_reasons(retried).into_iter().next()?;
+        (largest.count >= MANY_RETRIES)
+            .then_some(Self { reason: largest.reason, jobs: largest.count })
     }
 
-    // The neighbours of a job that kills its workers are part of the problem `workers-die`.
-    let has_crash_loop = parts?.replicated().is_some_and(|queue| queue.crash_loop.is_some());
-    if has_crash_loop && is_loss(&largest.reason) {
-        return None;
+    fn trouble(&self, row: &ChannelRow) -> Trouble {
+        let jobs = count(self.jobs as u64, "job");
+        let what = format!("{jobs} of {} are waiting for a retry", row.name);
+        Trouble::new(Kind::Later, what)
+            .on("channel", &row.name)
+            .cells(&["later"])
+            .why(quoted(&self.reason))
+            .todo("Fix the reported error. The jobs stay in the queue and are retried.")
     }
-
-    let jobs = count(largest.count as u64, "job");
-    let what = format!("{jobs} of {} are waiting for a retry", row.name);
-    let trouble = Trouble::new(Kind::Later, what)
-        .on("channel", &row.name)
-        .cells(&["later"])
-        .why(quoted(&largest.reason))
-        .todo("Fix the reported error. The jobs stay in the queue and are retried.");
-    Some(trouble)
 }

@@ -44,6 +44,7 @@ kinds! {
     ObserverStalled: "observer-stalled", Critical;
     NoLeader: "no-leader", Critical;
     QueuesNoLeader: "queues-no-leader", Critical;
+    SecondCluster: "second-cluster", Critical;
     Fault: "fault", Critical;
     CopyFault: "copy-fault", Critical;
     Copied: "copied", Critical;
@@ -56,6 +57,7 @@ kinds! {
     OutboxFault: "outbox-fault", WarningOrCritical;
     Restore: "restore", WarningOrCritical;
     Unreadable: "unreadable", Critical;
+    CommandFails: "command-fails", WarningOrCritical;
     WorkersDie: "workers-die", WarningOrCritical;
     Hung: "hung", Warning;
     AllFail: "all-fail", Critical;

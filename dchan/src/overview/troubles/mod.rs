@@ -10,6 +10,7 @@ mod certificates;
 mod channels;
 mod clocks;
 mod cluster;
+mod commands;
 mod failures;
 mod kind;
 mod lasting;
@@ -19,6 +20,7 @@ mod receivers;
 mod replicated;
 mod room;
 mod services;
+mod shared_name;
 #[cfg(test)]
 mod tests;
 mod topics;
@@ -55,6 +57,8 @@ pub(super) fn find(snapshot: &Snapshot, parts: &Parts<'_>) -> Vec<Trouble> {
     let mut troubles = cluster::find(snapshot, parts);
     troubles.extend(absent::lost(snapshot, parts));
     troubles.extend(replicated::find(snapshot, parts));
+    troubles.extend(shared_name::find(parts));
+    troubles.extend(commands::find(parts));
     troubles.extend(clocks::find(parts));
     troubles.extend(certificates::find(parts));
     troubles.extend(receivers::find(parts));
@@ -125,6 +129,11 @@ impl Trouble {
     fn on(mut self, table: &str, row: &str) -> Self {
         self.on.push(format!("{table}/{row}"));
         self
+    }
+
+    /// Iterates over the affected rows of one table.
+    fn rows<'a>(&'a self, table: &'a str) -> impl Iterator<Item = &'a str> {
+        self.on.iter().filter_map(move |row| row.strip_prefix(table)?.strip_prefix('/'))
     }
 
     fn on_each(mut self, table: &str, rows: &[&str]) -> Self {
