@@ -93,6 +93,11 @@ mod built_in {
             let host = me.host();
             match &self.tls {
                 Some(tls) if tls.is_for(host) || tls.is_for_any_host(cluster) => Ok(()),
+                Some(tls) if tls.is_for_viewer() => {
+                    let expected = "one for a node: a viewer's opens only the dashboard";
+                    let error = dchan_core::ConfigError::new("certificate", "a viewer's", expected);
+                    Err(StartError::Config(error))
+                }
                 // A certificate that names no host is one for any host, but of another cluster.
                 Some(tls) if tls.names().is_empty() => Err(StartError::CertificateCluster {
                     certified: tls.clusters(),

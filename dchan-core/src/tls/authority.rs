@@ -31,11 +31,18 @@ pub struct Authority {
     validity: Validity,
 }
 
-/// A node certificate and its private key, as issued by an [`Authority`].
+/// A certificate and its private key, as issued by an [`Authority`].
 #[derive(Clone)]
 pub struct Issued {
     certificate: String,
     key: String,
+}
+
+/// Whom a certificate is issued to.
+#[derive(Clone, Copy)]
+enum Holder {
+    Node,
+    Viewer,
 }
 
 impl fmt::Debug for Issued {
@@ -129,13 +136,28 @@ impl Authority {
     ///
     /// Returns an error if the name is not 1 to 255 bytes long, or if the CA has expired.
     pub fn issue_for_any_host(&self, cluster: &str) -> Result<Issued, AuthorityError> {
-        if !(1..=255).contains(&cluster.len()) {
-            return Err(AuthorityError::ClusterName { len: cluster.len() });
-        }
+        check_cluster_name(cluster)?;
 
         let (from, until) = self.default_period();
         let uri = SanType::URI(any_host::uri_for(cluster).try_into()?);
-        self.sign(vec![uri], from, until)
+        self.sign(Holder::Node, vec![uri], from, until)
+    }
+
+    /// Issues a client certificate for a browser, which opens the dashboard of the named cluster without its actions. It
+    /// is valid as long as those of [`issue`](Self::issue).
+    ///
+    /// No node accepts its holder as a peer. The dashboards of dchan 0.4 to 0.7 refuse it, but that of 0.3 gives its
+    /// actions to every certificate of the CA.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the name is not 1 to 255 bytes long, or if the CA has expired.
+    pub fn issue_for_viewer(&self, cluster: &str) -> Result<Issued, AuthorityError> {
+        check_cluster_name(cluster)?;
+
+        let (from, until) = self.default_period();
+        let uri = SanType::URI(any_host::uri_for_viewer(cluster).try_into()?);
+        self.sign(Holder::Viewer, vec![uri], from, until)
     }
 
     /// Issues a node certificate for the given hosts with an explicit validity period.
@@ -159,7 +181,7 @@ impl Authority {
             return Err(AuthorityError::NoHost);
         }
 
-        self.sign(names, from, until)
+        self.sign(Holder::Node, names, from, until)
     }
 
     /// Returns the content of an [identity file](super::Tls::from_identity_file): the issued certificate, the
@@ -193,24 +215,23 @@ impl Authority {
         (now - CLOCK_SKEW, until)
     }
 
-    /// Creates a key and a node certificate with these subject alternative names.
+    /// Creates a key and a certificate with these subject alternative names.
     fn sign(
         &self,
+        holder: Holder,
         names: Vec<SanType>,
         from: OffsetDateTime,
         until: OffsetDateTime,
     ) -> Result<Issued, AuthorityError> {
         self.validity.check_not_expired(UnixTime::now())?;
 
-        let mut params = common_params("dchan node", NODE_VALIDITY);
+        let mut params = common_params(holder.name(), NODE_VALIDITY);
         params.not_before = from;
         params.not_after = until;
         params.subject_alt_names = names;
         params.use_authority_key_identifier_extension = true;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-        // A node both listens and dials with the same certificate.
-        params.extended_key_usages =
-            vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+        params.extended_key_usages = holder.usages();
 
         let key = KeyPair::generate()?;
         let certificate = params.signed_by(&key, &self.issuer)?.pem();
@@ -228,6 +249,33 @@ impl Issued {
     pub fn key_pem(&self) -> &str {
         &self.key
     }
+}
+
+impl Holder {
+    /// Returns the common name, by which a browser lists the certificate.
+    fn name(self) -> &'static str {
+        match self {
+            Self::Node => "dchan node",
+            Self::Viewer => "dchan viewer",
+        }
+    }
+
+    /// A node both listens and dials with its certificate. A viewer must not be able to answer a node that dials.
+    fn usages(self) -> Vec<ExtendedKeyUsagePurpose> {
+        use ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
+
+        match self {
+            Self::Node => vec![ServerAuth, ClientAuth],
+            Self::Viewer => vec![ClientAuth],
+        }
+    }
+}
+
+fn check_cluster_name(cluster: &str) -> Result<(), AuthorityError> {
+    if !(1..=255).contains(&cluster.len()) {
+        return Err(AuthorityError::ClusterName { len: cluster.len() });
+    }
+    Ok(())
 }
 
 /// Parses the first private key in a PEM text.

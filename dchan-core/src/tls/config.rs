@@ -240,6 +240,11 @@ impl Tls {
         self.material().names.contains(&any_host::uri_for(cluster))
     }
 
+    /// Returns whether the certificate is [for a viewer](super::Authority::issue_for_viewer), so that no node can use it.
+    pub fn is_for_viewer(&self) -> bool {
+        self.material().names.iter().any(|name| any_host::is_viewer(name))
+    }
+
     /// Returns whether the node's certificate names this host.
     ///
     /// The comparison is the same as a peer's: it ignores case, and IP addresses match in any notation. It does not

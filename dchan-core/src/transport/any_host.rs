@@ -1,12 +1,32 @@
 //! The URI that marks a certificate as valid for any host of one cluster.
 //!
 //! It contains characters that no host can have, so it never matches an address, and no host can be taken for it.
+//!
+//! The URI of a *viewer* of the dashboard has the same beginning, and then a slash, which no encoded name has. Nodes take
+//! it for that of another cluster and refuse it, also in releases that know no viewers.
 
 const PREFIX: &str = "dchan://any-host/";
+const VIEWER_PREFIX: &str = "dchan://any-host/viewer/";
 
-/// Returns the URI for a cluster. The name is percent-encoded (RFC 3986), except for the unreserved characters.
+/// Returns the URI for a cluster.
 pub(crate) fn uri_for(cluster: &str) -> String {
-    let mut uri = PREFIX.to_owned();
+    with_cluster(PREFIX, cluster)
+}
+
+/// Returns the URI for a viewer of a cluster.
+pub(crate) fn uri_for_viewer(cluster: &str) -> String {
+    with_cluster(VIEWER_PREFIX, cluster)
+}
+
+/// Returns whether `name` is the URI for a viewer of any cluster.
+#[cfg(feature = "tls")]
+pub(crate) fn is_viewer(name: &str) -> bool {
+    name.starts_with(VIEWER_PREFIX)
+}
+
+/// Appends the name of a cluster. It is percent-encoded (RFC 3986), except for the unreserved characters.
+fn with_cluster(prefix: &str, cluster: &str) -> String {
+    let mut uri = prefix.to_owned();
     for byte in cluster.bytes() {
         let is_unreserved =
             byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.' | b'_' | b'~');
@@ -35,5 +55,11 @@ mod tests {
         assert_ne!(uri_for("a b"), uri_for("a%20b"));
         assert_eq!(cluster_in(&uri_for("shop")), Some("shop"));
         assert_eq!(cluster_in("any-host"), None);
+    }
+
+    #[test]
+    fn no_cluster_has_the_uri_of_a_viewer() {
+        assert_eq!(uri_for_viewer("a/b"), "dchan://any-host/viewer/a%2Fb");
+        assert_ne!(uri_for("viewer/shop"), uri_for_viewer("shop"));
     }
 }

@@ -172,6 +172,13 @@ impl Identity {
         self.names.contains(&any_host::uri_for(cluster))
     }
 
+    /// Returns whether the certificate is for a viewer of this cluster's dashboard.
+    ///
+    /// Such a certificate has only the URI `dchan://any-host/viewer/CLUSTER`, so it is for no host of any cluster.
+    pub fn is_for_viewer_of(&self, cluster: &str) -> bool {
+        self.names.contains(&any_host::uri_for_viewer(cluster))
+    }
+
     /// Returns whether the certificate is for any host of another cluster, and not of this one.
     pub fn is_for_another_cluster(&self, cluster: &str) -> bool {
         let names_a_cluster = self.names.iter().any(|name| any_host::cluster_in(name).is_some());

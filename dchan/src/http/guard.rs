@@ -21,6 +21,8 @@ pub(super) enum Access {
     /// A client with a certificate of the cluster's authority. The `Tls` is that of this node, whose names are compared
     /// with the `Host` header.
     Certificate(Tls),
+    /// Like `Certificate`, for a client whose certificate is a viewer's. It gets the page without its actions.
+    Viewer(Tls),
     /// A client that uses TLS without such a certificate. It may use the API with the token.
     Encrypted,
     /// Any client of a proxy that terminates TLS. The token takes the place of the checks of the connection and of the
@@ -38,6 +40,7 @@ impl Access {
     /// can share an authority, so a certificate for any host counts only in the cluster that it names.
     pub(super) fn of_client(tls: Tls, client: Option<&Identity>, cluster: &str) -> Self {
         match client {
+            Some(client) if client.is_for_viewer_of(cluster) => Self::Viewer(tls),
             Some(client) if !client.is_for_another_cluster(cluster) => Self::Certificate(tls),
             _ => Self::Encrypted,
         }
@@ -61,7 +64,11 @@ impl Access {
             (Self::Encrypted | Self::Unprotected, _) => Err(no_page_here),
             (Self::Proxy(_), _) => Ok(()),
             (_, Some(host)) if host.is_loopback() => Ok(()),
-            (Self::Certificate(tls), Some(host)) if is_own_host(tls, host.host()) => Ok(()),
+            (Self::Certificate(tls) | Self::Viewer(tls), Some(host))
+                if is_own_host(tls, host.host()) =>
+            {
+                Ok(())
+            }
             _ => {
                 Err("this server has another name: open the page by its address, such as localhost")
             }

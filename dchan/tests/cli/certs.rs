@@ -87,6 +87,28 @@ fn an_authority_and_certificates_are_made_and_what_comes_next_is_said() {
 }
 
 #[test]
+fn a_viewer_gets_a_certificate_for_its_cluster_that_names_no_host() {
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
+    assert!(certs(dir, &["init"]).status.success());
+    for other in ["a", "--any-host"] {
+        assert_eq!(certs(dir, &["issue", "--viewer", other]).status.code(), Some(2), "{other}");
+    }
+
+    for (cluster, stem) in [("dchan", "viewer"), ("shop", "viewer-shop")] {
+        let issue = certs(dir, &["issue", "--viewer", "--cluster", cluster]);
+        assert!(issue.status.success(), "{}", said(&issue.stderr));
+        assert!(said(&issue.stdout).contains("openssl pkcs12"), "{}", said(&issue.stdout));
+
+        let file = |kind| dir.join(format!("{stem}.{kind}"));
+        let tls =
+            dchan::tls::Tls::from_files(dir.join("ca.pem"), file("pem"), file("key")).unwrap();
+        assert!(tls.is_for_viewer() && tls.names().is_empty());
+        assert_eq!(tls.clusters(), [format!("viewer/{cluster}")]);
+    }
+}
+
+#[test]
 fn nothing_is_overwritten() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();

@@ -35,6 +35,10 @@ pub(crate) async fn run(command: &CertsCommand, stop: &Stop) -> Result<Exit, Fai
             let cluster = chosen_cluster(cluster.as_deref())?;
             issue_identity(&cluster, &dir.path)
         }
+        CertsCommand::Issue { viewer: true, cluster, dir, .. } => {
+            let cluster = chosen_cluster(cluster.as_deref())?;
+            issue_for_viewer(&cluster, &dir.path)
+        }
         CertsCommand::Issue { hosts, dir, .. } => issue(hosts, &dir.path),
     };
     let next_steps = result.map_err(|error| {
@@ -108,17 +112,15 @@ fn issue_identity(cluster: &str, dir: &Path) -> anyhow::Result<String> {
     let identity = authority.identity_pem(&authority.issue_for_any_host(cluster)?);
     let lifetime = describe_lifetime(&identity)?;
 
-    // The identities of several clusters can share a directory. The example command needs `--cluster` for all but the
-    // default.
-    let (name, option) = if cluster == DEFAULT_CLUSTER {
-        ("identity.pem".to_owned(), String::new())
-    } else {
-        let safe_name = cluster.replace(|char: char| !char.is_alphanumeric() && char != '-', "_");
-        (format!("identity-{safe_name}.pem"), format!(" --cluster {cluster:?}"))
-    };
+    let name = format!("{}.pem", file_stem("identity", cluster));
     let path = dir.join(&name);
     create(&path, &identity, SECRET_MODE)?;
 
+    let option = if cluster == DEFAULT_CLUSTER {
+        String::new()
+    } else {
+        format!(" --cluster {cluster:?}")
+    };
     Ok(format!(
         "{path}  the identity of the cluster {cluster:?}, good for {lifetime}: its holder can act as any node, so keep it \
          secret\n\
@@ -130,6 +132,42 @@ fn issue_identity(cluster: &str, dir: &Path) -> anyhow::Result<String> {
          restart.\n",
         path = path.display()
     ))
+}
+
+/// Makes a certificate with which a browser sees the dashboard of a cluster. The authority must be in `dir`, where the
+/// certificate is written, too. Returns a text that says what to do next.
+fn issue_for_viewer(cluster: &str, dir: &Path) -> anyhow::Result<String> {
+    let authority_files = KeyPairFiles::new(dir, AUTHORITY_NAME);
+    let authority = read_authority(&authority_files)?;
+    let issued = authority.issue_for_viewer(cluster)?;
+    let lifetime = describe_lifetime(&authority.identity_pem(&issued))?;
+
+    let stem = file_stem("viewer", cluster);
+    let files = KeyPairFiles::new(dir, &stem);
+    files.check_absent()?;
+    files.write(issued.certificate_pem(), issued.key_pem())?;
+
+    let certificate = files.certificate.display();
+    let key = files.key.display();
+    let ca = authority_files.certificate.display();
+    Ok(format!(
+        "{certificate}  a certificate for a viewer of the cluster {cluster:?}, good for {lifetime}\n\
+         {key}  its key: its holder sees all jobs in the dashboard, and can change nothing\n\
+         \n\
+         Next, join both in one file, and import that and {ca} into the browser:\n  \
+         openssl pkcs12 -export -in {certificate} -inkey {key} -out {stem}.p12\n\
+         The dashboards of dchan 0.4 to 0.7 refuse it, and that of 0.3 lets it act: upgrade all nodes first.\n"
+    ))
+}
+
+/// Returns the name of a cluster's file without its extension. The files of several clusters can share a directory.
+fn file_stem(kind: &str, cluster: &str) -> String {
+    if cluster == DEFAULT_CLUSTER {
+        return kind.to_owned();
+    }
+
+    let safe_name = cluster.replace(|char: char| !char.is_alphanumeric() && char != '-', "_");
+    format!("{kind}-{safe_name}")
 }
 
 /// Says how long the certificate in an identity is valid. That is less than usual in the last year of its authority.
