@@ -29,6 +29,11 @@ pub use crate::{
     node::{detours, metrics_of_used_peers, outages, refused_copies, slow_relays},
     peers::Outage,
 };
+// What a founder checks before it founds a cluster, and before it is ready.
+pub use crate::{
+    node::indirect_founders,
+    peers::{Answerer, probe_name, resolve},
+};
 
 /// The entry points for fuzzers and benchmarks.
 #[cfg(feature = "fuzzing")]

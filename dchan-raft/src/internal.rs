@@ -6,7 +6,7 @@ pub use crate::{
         LINEAGE_TAG, MAX_ENTRY, MEMBER_TAG, PinnedBlobs, Replica, ReplicaState, SeqMap,
         StateMachine, Status, StoppedCopy, Term, VersionError,
     },
-    membership::is_log_erased,
+    membership::{check_before_start, is_log_erased},
 };
 
 /// The entry points for fuzzers.

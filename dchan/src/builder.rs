@@ -4,6 +4,9 @@ mod addrs;
 #[cfg(feature = "http")]
 mod http;
 mod own_addr;
+mod role;
+#[cfg_attr(not(feature = "raft"), allow(dead_code, reason = "only Raft founds clusters"))]
+mod shared_name;
 
 use std::{path::PathBuf, sync::Arc};
 
@@ -16,7 +19,7 @@ use dchan_jobs::internal::{MEMORY_TAG, MaxMemory, QUEUES_TAG};
 #[cfg(feature = "queue")]
 use dchan_local_queue::internal::{FOR_ALL, OWN};
 
-use self::addrs::CheckedAddrs;
+use self::{addrs::CheckedAddrs, shared_name::OwnName};
 #[cfg(any(feature = "grpc", feature = "quic"))]
 use crate::transport_choice::{BuiltInTransport, TransportSecurity};
 use crate::{
@@ -41,7 +44,10 @@ use crate::{
 ///   a non-voting member otherwise.
 ///
 /// A node that restarts with an existing [`data_dir`](Self::data_dir) rejoins its previous cluster, regardless of these
-/// settings.
+/// settings. Each start logs its role and the reason, at the level `info` and with the target `dchan::role`.
+///
+/// Each founder needs a host name or an IP address of its own. A new one fails with [`StartError::SharedName`] if its name
+/// also leads to another founder.
 #[derive(Debug)]
 #[must_use = "a node starts with `start`"]
 pub struct Builder {
@@ -206,6 +212,10 @@ impl Builder {
     /// 0.7 and earlier ignore this.
     pub fn proxied(self) -> Self {
         self.tag(PROXIED_TAG, "1")
+    }
+
+    fn is_proxied(&self) -> bool {
+        self.tags.iter().any(|(key, _)| key == PROXIED_TAG)
     }
 
     /// Sets the directory that stores the node's identity, its Raft log and its queues.
@@ -484,8 +494,9 @@ impl Builder {
         local: Addr,
     ) -> Result<Node, StartError> {
         // The listen address may have port 0, so the port comes from the listener.
-        let me = addrs.advertise.unwrap_or_else(|| addrs.listen.with_port(local.port()));
-        let mut founders = addrs.founders;
+        let me = addrs.advertise.clone().unwrap_or_else(|| addrs.listen.with_port(local.port()));
+        let own_name = self.own_name(&addrs, &me, transport.clone());
+        let mut founders = addrs.founders.clone();
         if !addrs.joins {
             // A founder may have left its own address out of the list.
             founders.insert(0, me.clone());
@@ -495,8 +506,15 @@ impl Builder {
             not(feature = "raft"),
             allow(clippy::never_loop, reason = "only Raft starts again")
         )]
-        let (core, identity) = loop {
-            let (identity, membership) = self.take_membership(founders.clone())?;
+        let (core, identity, is_returning) = loop {
+            let (identity, membership) =
+                self.take_membership(founders.clone(), own_name.as_ref())?;
+
+            // A custom membership gives no identity, and has no roles.
+            let is_returning = identity.is_some() && has_cluster(&*membership);
+            if identity.is_some() && !is_returning {
+                role::log_new(self.join_mode, &addrs, &me);
+            }
 
             let mut options = NodeOptions::new(addrs.listen.clone());
             if let Some((id, incarnation)) = identity {
@@ -516,9 +534,20 @@ impl Builder {
                 {
                     wait_until_unlocked(self.data_dir.as_deref()).await;
                 }
-                started => break (started?, identity),
+                Err(error) => {
+                    let refusal = own_name.and_then(|name| name.refusal());
+                    return Err(refusal.unwrap_or_else(|| error.into()));
+                }
+                Ok(core) => break (core, identity, is_returning),
             }
         };
+
+        if is_returning {
+            role::log_returned(&core).await;
+        }
+        if let Some(name) = own_name {
+            name.watch(&core);
+        }
 
         // A custom membership gives no identity, so its node has a new id after each start.
         let lasting_id = identity.map(|(id, _)| id);
@@ -573,17 +602,25 @@ impl Builder {
     }
 
     /// Returns the custom membership, or creates the Raft membership, which also provides the node's identity.
-    fn take_membership(&mut self, founders: Vec<Addr>) -> Result<NodeMembership, StartError> {
+    fn take_membership(
+        &mut self,
+        founders: Vec<Addr>,
+        own_name: Option<&Arc<OwnName>>,
+    ) -> Result<NodeMembership, StartError> {
         if let Some(membership) = self.membership.take() {
             return Ok((None, membership));
         }
-        self.raft_membership(founders)
+        self.raft_membership(founders, own_name)
     }
 
     /// Opens the data directory and creates the Raft membership.
     #[cfg(feature = "raft")]
-    fn raft_membership(&mut self, founders: Vec<Addr>) -> Result<NodeMembership, StartError> {
-        use dchan_raft::{DataDir, RaftMembership};
+    fn raft_membership(
+        &mut self,
+        founders: Vec<Addr>,
+        own_name: Option<&Arc<OwnName>>,
+    ) -> Result<NodeMembership, StartError> {
+        use dchan_raft::{DataDir, RaftMembership, internal::check_before_start};
 
         let mut config = self.raft.clone();
         config.cluster.clone_from(&self.config.cluster_name);
@@ -597,18 +634,35 @@ impl Builder {
 
         let status = self.start_status.clone().unwrap_or_default();
         let membership = RaftMembership::new(dir, config)?.report_start(status);
+
+        // A founder whose directory has a cluster always starts.
+        if let Some(name) = own_name
+            && !has_cluster(&membership)
+        {
+            let (id, _) = identity;
+            check_before_start(&membership, Erased::new(name.clone().check(id)));
+        }
         Ok((Some(identity), Arc::new(membership)))
     }
 
     /// Always fails, because the `raft` feature is disabled.
     #[cfg(not(feature = "raft"))]
-    fn raft_membership(&mut self, _founders: Vec<Addr>) -> Result<NodeMembership, StartError> {
+    fn raft_membership(
+        &mut self,
+        _founders: Vec<Addr>,
+        _own_name: Option<&Arc<OwnName>>,
+    ) -> Result<NodeMembership, StartError> {
         Err(StartError::NoMembership)
     }
 }
 
 /// A membership, and the identity that it gives the node. A custom membership gives none.
 type NodeMembership = (Option<(NodeId, Incarnation)>, Arc<dyn Membership>);
+
+/// Returns whether a membership that has not started yet has found a cluster in its data directory.
+fn has_cluster(membership: &dyn Membership) -> bool {
+    membership.view().borrow().cluster.is_some()
+}
 
 /// Waits a while for the last tasks of a failed start to let go of the data directory. The next start reports any error.
 #[cfg(feature = "raft")]

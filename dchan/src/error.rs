@@ -64,6 +64,18 @@ pub enum StartError {
         /// The operating system's error.
         source: std::io::Error,
     },
+    /// The node would found a cluster, but its host name also leads to another founder that advertises the same name. The
+    /// two would found a cluster each.
+    #[error(
+        "the name of this founder, {name}, also leads to another founder at {other}, and each would found a cluster of its \
+         own: give each founder a name or an address of its own, and list them all"
+    )]
+    SharedName {
+        /// The address that both nodes advertise.
+        name: Addr,
+        /// Where the other node has answered.
+        other: std::net::SocketAddr,
+    },
     /// Certificates were set together with a custom transport. The builder can only pass them to a built-in transport.
     #[error("`tls` is for the transports of dchan: give the certificates to your own one yourself")]
     TlsOfOwn,

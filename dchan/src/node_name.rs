@@ -5,6 +5,9 @@ use std::{env, path::Path};
 use dchan_core::{ConfigError, NodeEntry, internal::environment};
 pub(crate) use dchan_report::internal::NAME_TAG;
 
+/// The tag of a founder whose host name also leads to other clusters. It has their addresses, with spaces between them.
+pub(crate) const SHARED_NAME_TAG: &str = "dchan.shared-name";
+
 /// Returns the name of a node, or an empty text if it has no valid one.
 pub fn node_name(entry: &NodeEntry) -> &str {
     match entry.tags.get(NAME_TAG) {

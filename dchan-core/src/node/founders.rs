@@ -1,7 +1,14 @@
-//! Listing and changing the founders. The node only forwards these requests to its membership.
+//! Listing and changing the founders, which the node forwards to its membership, and the connections between them.
+
+use std::time::Duration;
+
+use futures::future::join_all;
 
 use super::Node;
-use crate::{Founder, FounderChange, MembershipError};
+use crate::{Addr, Founder, FounderChange, MembershipError};
+
+/// How long [`indirect_founders`] waits for a first connection. A probe of Kubernetes has one second in all.
+const CONNECTION_PATIENCE: Duration = Duration::from_millis(150);
 
 impl Node {
     /// Returns the founders (Raft voters) of the cluster.
@@ -47,4 +54,34 @@ impl Node {
         let changed = inner.shared.stopping.run_until_cancelled(changing).await;
         changed.unwrap_or(Err(MembershipError::Stopped))
     }
+}
+
+/// Returns the addresses of the running founders that this founder reaches only through a relay, or has not reached yet.
+/// A node without a vote has none.
+///
+/// Followers need no connection to each other until their leader is gone, so this dials them.
+pub async fn indirect_founders(node: &Node) -> Vec<Addr> {
+    // A custom membership may have no founders.
+    let founders = node.founders().await.unwrap_or_default();
+    // A founder that has lost its disk has a new id, and is about to get the vote of its address.
+    let is_me = |founder: &Founder| founder.id == node.id() || founder.addr == *node.addr();
+    if !founders.iter().any(is_me) {
+        return Vec::new();
+    }
+
+    let inner = node.inner();
+    let view = inner.shared.view.borrow().clone();
+    let mut checks = Vec::new();
+    for founder in founders.into_iter().filter(|founder| !is_me(founder)) {
+        // A founder that is not in the view does not run.
+        let Some(process) = view.nodes.get(&founder.id).map(|entry| entry.boot) else {
+            continue;
+        };
+        let peer = inner.peers.peer(founder.id, None);
+        checks.push(async move {
+            let is_direct = peer.is_direct(process, CONNECTION_PATIENCE).await;
+            (!is_direct).then_some(founder.addr)
+        });
+    }
+    join_all(checks).await.into_iter().flatten().collect()
 }

@@ -72,6 +72,7 @@ pub use activity::{
     ActivityKind, ReceiverActivity, WorkerActivity, detours, outages, refused_copies, slow_relays,
 };
 pub use call::{OpenClient, OpenServer};
+pub use founders::indirect_founders;
 pub use health::{Health, NotReady};
 pub use observe::metrics_of_used_peers;
 pub use open::{OpenReceiver, OpenSender};

@@ -13,6 +13,7 @@ mod dial;
 mod handshake_limiter;
 mod in_lanes;
 mod incoming;
+mod name_probe;
 mod out_lane;
 mod peer;
 mod registry;
@@ -25,6 +26,7 @@ mod tree;
 
 pub(crate) use accept::serve_listener;
 pub(crate) use calls::serve_calls;
+pub use name_probe::{Answerer, probe_name, resolve};
 pub(crate) use out_lane::{Ahead, LaneOwner, Missing, OutLane, OutLaneState, StreamPart, TakeBack};
 pub(crate) use peer::{LATE_JOBS_KEPT, Peer, stop_lane};
 pub use peer::{Outage, PROXIED_TAG};

@@ -54,6 +54,7 @@ mod lost_jobs;
 mod metrics;
 mod out_lanes;
 mod presumption;
+mod route;
 mod wants;
 
 use std::sync::{Arc, Weak};

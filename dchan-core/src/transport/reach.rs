@@ -11,6 +11,11 @@ use crate::Addr;
 /// How long to wait for one address before trying the next one in parallel.
 const CONNECTION_ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 
+tokio::task_local! {
+    /// The address that stands in for all those of the host. See [`Addr::reaching_only`].
+    static ONLY_ADDRESS: SocketAddr;
+}
+
 impl Addr {
     /// Resolves the host and connects to the first of its addresses that responds.
     ///
@@ -34,7 +39,10 @@ impl Addr {
         &self,
         connect: impl FnMut(SocketAddr) -> F,
     ) -> Result<T, TransportError> {
-        let resolved = RESOLVER.resolve(self).await;
+        let resolved = match ONLY_ADDRESS.try_with(|at| *at) {
+            Ok(at) => Ok(vec![at]),
+            Err(_not_set) => RESOLVER.resolve(self).await,
+        };
         let addresses = resolved.map_err(|error| TransportError::io("dial", self, error))?;
 
         match race(addresses, connect, weight).await {
@@ -42,6 +50,11 @@ impl Addr {
             // The host has no address.
             None => Err(TransportError::new(ErrorKind::Unreachable, "dial", self)),
         }
+    }
+
+    /// Runs a dial in which [`reach`](Self::reach) tries only the address `at`. The trait `Transport` cannot say that.
+    pub(crate) async fn reaching_only<T>(at: SocketAddr, dial: impl Future<Output = T>) -> T {
+        ONLY_ADDRESS.scope(at, dial).await
     }
 }
 

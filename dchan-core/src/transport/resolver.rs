@@ -62,7 +62,7 @@ impl Resolver {
     }
 
     /// Returns the addresses of a host: those of a new lookup, or the last answer if that lookup is slow.
-    pub(super) async fn resolve(&self, addr: &Addr) -> io::Result<Vec<SocketAddr>> {
+    pub(crate) async fn resolve(&self, addr: &Addr) -> io::Result<Vec<SocketAddr>> {
         if let Ok(literal) = addr.as_str().parse() {
             return Ok(vec![literal]);
         }

@@ -35,7 +35,7 @@ use std::{sync::Arc, time::Duration};
 use async_trait::async_trait;
 use dchan_core::{
     Change, Context, Founder, FounderChange, Membership, MembershipError, MembershipStatus,
-    Question, Version, View,
+    Question, Version, View, internal::Erased,
 };
 use parking_lot::Mutex;
 use tokio::{
@@ -83,6 +83,16 @@ pub struct RaftMembership {
     shared: watch::Sender<Option<Arc<Shared>>>,
     telemetry: Arc<Telemetry>,
     start_status: StartReporter,
+    /// See [`check_before_start`].
+    start_check: Mutex<Option<StartCheck>>,
+}
+
+/// A check that can refuse the start of a membership.
+type StartCheck = Erased<'static, Result<(), MembershipError>>;
+
+/// Makes the start of a membership await `check` before all else. Its node accepts connections by then.
+pub fn check_before_start(membership: &RaftMembership, check: StartCheck) {
+    *membership.start_check.lock() = Some(check);
 }
 
 /// The minimum time that [`leave`](Membership::leave) gives the tasks to finish. They need a few milliseconds, or as
@@ -154,6 +164,7 @@ impl RaftMembership {
             shared: watch::Sender::default(),
             telemetry: Arc::default(),
             start_status: StartReporter::default(),
+            start_check: Mutex::new(None),
         }
     }
 
@@ -220,7 +231,13 @@ impl Membership for RaftMembership {
             return Err(MembershipError::Refused(reason));
         }
 
-        // The server comes first, because founders need each other's answers to form a cluster.
+        // Until this has passed, the node must not accept the proposal of another founder.
+        let check = self.start_check.lock().take();
+        if let Some(check) = check {
+            check.await?;
+        }
+
+        // The server comes next, because founders need each other's answers to form a cluster.
         shared.spawn(Box::pin(server::run(shared.clone(), queues.questions)));
         if shared.is_founder() && shared.config.founders.len() > 1 {
             shared.warn_if_not_durable();

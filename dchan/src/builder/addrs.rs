@@ -19,6 +19,13 @@ pub(super) struct CheckedAddrs {
     pub(super) joins: bool,
 }
 
+impl CheckedAddrs {
+    /// Returns whether the list has other founders than the node that advertises `me`.
+    pub(super) fn has_other_founders(&self, me: &Addr) -> bool {
+        self.founders.iter().any(|founder| founder != me)
+    }
+}
+
 impl Builder {
     /// Parses the addresses, and checks that they are consistent and allowed for a built-in transport. Also decides
     /// whether the node is a founder.

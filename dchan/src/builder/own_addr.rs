@@ -131,7 +131,7 @@ fn source_ip(founders: Vec<Resolved>) -> Result<IpAddr, StartError> {
 }
 
 /// Whether this machine has the address. Binding alone would not show that where non-local binds are allowed.
-fn is_local(at: SocketAddr) -> bool {
+pub(super) fn is_local(at: SocketAddr) -> bool {
     route(at.ip(), at).is_ok()
 }
 

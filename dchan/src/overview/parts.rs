@@ -11,6 +11,7 @@ use dchan_report::internal::{
 };
 
 use super::{gather::Known, replicated::Replicated};
+use crate::node_name::SHARED_NAME_TAG;
 
 /// The first character of the channel names that nodes generate themselves, as for calls and private channels.
 const INTERNAL_PREFIX: char = '\u{1}';
@@ -23,6 +24,8 @@ pub(super) struct Parts<'a> {
     pub(super) founders: &'a [Founder],
     /// The addresses of the founders that run, but have lost their data directories.
     pub(super) wiped_founders: Vec<&'a str>,
+    /// The founders whose names also lead to other clusters, each with the addresses of those.
+    pub(super) shared_names: Vec<(&'a str, &'a str)>,
     /// No leader with a quorum answers the observer itself.
     pub(super) has_no_quorum: bool,
     /// The observer's wall clock, in seconds since 1970.
@@ -66,6 +69,12 @@ impl<'a> Parts<'a> {
         for node in known.nodes.values().filter(|node| !node.is_silent) {
             if let Some(report) = &node.report {
                 parts.add(&node.addr, report);
+            }
+        }
+
+        for entry in founders.iter().filter_map(|founder| view.nodes.get(&founder.id)) {
+            if let Some(others) = entry.tags.get(SHARED_NAME_TAG) {
+                parts.shared_names.push((entry.addr.as_str(), others));
             }
         }
 

@@ -13,6 +13,7 @@ mod page;
 mod picture;
 mod pretended;
 mod probes;
+mod replica_probe;
 mod secure;
 mod selection;
 mod subjects;

@@ -226,6 +226,11 @@ impl Link {
         self.relayed_epoch
     }
 
+    /// Whether the current or last connection led to `process`, and was not relayed.
+    pub(super) fn is_direct_to(&self, process: Boot) -> bool {
+        self.leads_to(process) && self.relayed_epoch != self.epoch
+    }
+
     /// Whether the current connection is relayed, although the two processes were connected directly before.
     pub(super) fn is_detoured(&self) -> bool {
         self.is_connected_in(self.relayed_epoch) && self.was_direct

@@ -11,6 +11,8 @@ pub(in crate::peers) struct Wants {
     pub(in crate::peers) call_back_until: Option<Instant>,
     /// The peer is a founder that may be able to relay a connection, and is dialled until this time.
     pub(in crate::peers) relay_until: Option<Instant>,
+    /// This node wants to know whether it reaches the peer directly, and dials it until this time.
+    pub(super) route_until: Option<Instant>,
     /// How many tasks need a connection: to get a stream of broadcasts from the peer, or to learn its features.
     pub(in crate::peers) guards: usize,
     verdict: Option<VerdictWait>,
@@ -30,6 +32,7 @@ impl Wants {
         let is_ahead = |until: Option<Instant>| until.is_some_and(|until| Instant::now() < until);
         is_ahead(self.call_back_until)
             || is_ahead(self.relay_until)
+            || is_ahead(self.route_until)
             || is_ahead(self.verdict.map(|wait| wait.until))
             || self.guards > 0
     }

@@ -14,7 +14,7 @@ use tracing_subscriber::{
     util::SubscriberInitExt,
 };
 
-use crate::{escape::Lines, stderr::LogWriter, terminal};
+use crate::{args::Command, escape::Lines, stderr::LogWriter, terminal};
 
 /// The log target of the commands themselves. Their messages are shown by default.
 pub(crate) const TARGET: &str = "dchan::cli";
@@ -25,6 +25,9 @@ const DEFAULT_FILTER: &str = "error,dchan=warn,dchan_raft::founding=error,dchan_
                        dchan_raft::stranded=error,dchan::cli=info,dchan::health=info,dchan::outbox=info,\
                        dchan::actions=info";
 
+/// What `dchan node` adds to that filter. Other commands are rarely meant to be founders, and many run for only a moment.
+const NODE_FILTER: &str = "dchan::role=info";
+
 /// How often the log is checked for suppressed lines that no later line has reported.
 const SUPPRESSED_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -32,8 +35,10 @@ const SUPPRESSED_INTERVAL: Duration = Duration::from_secs(5);
 pub(crate) static LIMIT: LazyLock<LogLimit> = LazyLock::new(LogLimit::default);
 
 /// Starts logging to stderr. `verbose` is the number of `-v` flags. Without any, `RUST_LOG` applies if it is set.
-pub(crate) fn init(verbose: u8) {
+pub(crate) fn init(verbose: u8, command: &Command) {
+    let for_node = format!("{DEFAULT_FILTER},{NODE_FILTER}");
     let for_verbosity = match verbose {
+        0 if matches!(command, Command::Node(_)) => for_node.as_str(),
         0 => DEFAULT_FILTER,
         1 => "warn,dchan=info",
         2 => "info,dchan=debug",
@@ -43,6 +48,9 @@ pub(crate) fn init(verbose: u8) {
         Ok(filter) if verbose == 0 => filter,
         _ => EnvFilter::new(for_verbosity),
     };
+    // `dchan work` reports its failed attempts and a failed opening itself, with its command's last words.
+    #[expect(clippy::expect_used, reason = "each command parses it")]
+    let filter = filter.add_directive("dchan::worker=off".parse().expect("a valid directive"));
 
     let layer = tracing_subscriber::fmt::layer()
         .fmt_fields(EscapedFields)

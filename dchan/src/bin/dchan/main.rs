@@ -121,7 +121,7 @@ fn main() -> ExitCode {
     }
 
     let args = Args::read();
-    log::init(args.verbose);
+    log::init(args.verbose, &args.command);
 
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
     if matches!(args.command, Command::Node(_)) {

@@ -230,9 +230,16 @@ fn startup_wait(args: &NodeArgs, status: &StartStatus) -> String {
         StartStatus::Registering | StartStatus::NoQuorum(QuorumLoss::DataLost { .. }) => {
             Some(format!("waits for a majority of the founders: {founders}"))
         }
-        StartStatus::FoundersMissing(missing)
-        | StartStatus::NoCluster(missing)
-        | StartStatus::Rejoining(missing) => no_node_answers(args, missing),
+        StartStatus::FoundersMissing(missing) => {
+            no_node_answers(args, missing, ": founding waits for all founders")
+        }
+        // This node has been in the cluster before, so its role is not in doubt.
+        StartStatus::Rejoining(missing) if !args.joins_default_node() => {
+            no_node_answers(args, missing, "")
+        }
+        StartStatus::NoCluster(missing) | StartStatus::Rejoining(missing) => {
+            no_node_answers(args, missing, hint_for_joining(args))
+        }
         _ => None,
     };
     specific.unwrap_or_else(|| format!("waits for the cluster: {status}"))
@@ -240,22 +247,12 @@ fn startup_wait(args: &NodeArgs, status: &StartStatus) -> String {
 
 /// Names the founders that are unreachable, with a hint. Returns `None` if there are none, or if the user needs the full
 /// error, because starting a node would not help.
-fn no_node_answers(args: &NodeArgs, missing: &MissingFounders) -> Option<String> {
+fn no_node_answers(args: &NodeArgs, missing: &MissingFounders, hint: &str) -> Option<String> {
     let mut unreachable = args.founders();
     unreachable.retain(|addr| matches!(missing.get(addr), Some(FounderError::Unreachable(_))));
     if unreachable.is_empty() || missing.values().any(has_other_cause) {
         return None;
     }
-
-    let hint = if args.is_founder() {
-        ": founding waits for all founders"
-    } else if args.joins_default_node() {
-        ": `dchan node` starts one"
-    } else if args.finds_own_addr() && args.data.is_none() {
-        ": a founder is a `dchan node` with --data"
-    } else {
-        ""
-    };
 
     // TCP and UDP ports are independent, so a node with the other transport looks like no node at all.
     let transport = args.transport_name();
@@ -264,6 +261,20 @@ fn no_node_answers(args: &NodeArgs, missing: &MissingFounders) -> Option<String>
         "no node answers at {addrs} yet{hint}. If a node runs there, it may have another transport than this one \
          (--transport {transport})"
     ))
+}
+
+/// Returns the likely remedy if a node that is no founder finds none.
+fn hint_for_joining(args: &NodeArgs) -> &'static str {
+    if args.joins_default_node() {
+        ": `dchan node` starts one"
+    } else if args.data.is_some() {
+        ": this node is not in the list of founders, so it only joins. If it is a `dchan node` that is listed by a public \
+         or mapped address, give it that address with --advertise"
+    } else if args.finds_own_addr() {
+        ": a founder is a `dchan node` with --data"
+    } else {
+        ""
+    }
 }
 
 /// Returns whether the founder may well be running, because the error comes from the clocks, a DNS lookup or a proxy.
@@ -279,6 +290,7 @@ fn needs_operator(error: &StartError) -> bool {
     match error {
         StartError::Addr { .. }
         | StartError::Node(dchan::core::StartError::Config(_))
+        | StartError::SharedName { .. }
         | StartError::Certificate { .. }
         | StartError::CertificateCluster { .. } => true,
         StartError::DataDir(error) | StartError::Raft(NewError::DataDir(error)) => matches!(
