@@ -14,6 +14,7 @@ x-node: &node
   restart: unless-stopped
   mem_limit: 1g           # the founders refuse pushes before they reach it
   stop_grace_period: 5m   # longer than the longest job
+  logging: { driver: local }  # rotates the logs, which Docker's default does not
   environment:
     DCHAN_PEERS: dchan-0:7001,dchan-1:7001,dchan-2:7001
     DCHAN_IDENTITY: /identity/identity.pem

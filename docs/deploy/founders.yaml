@@ -21,7 +21,11 @@ spec:
   template:
     metadata: { labels: { app: dchan } }
     spec:
-      securityContext: { runAsUser: 1000, fsGroup: 1000 }
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 1000
+        fsGroup: 1000
+        seccompProfile: { type: RuntimeDefault }
       affinity:
         podAntiAffinity:
           # Two founders on one machine would take the quorum with them.
@@ -37,6 +41,7 @@ spec:
       containers:
         - name: dchan
           image: dchan:0.8.0      # replace it with the name of the image in your registry
+          securityContext: { allowPrivilegeEscalation: false, capabilities: { drop: [ALL] } }
           # [::] accepts IPv6 and IPv4, and also works in a pod that has only one of them.
           args: [node, --listen, "[::]:7001", --advertise, "$(POD).dchan:7001", --data, /data, --http, "[::]:9001"]
           env:
@@ -49,7 +54,7 @@ spec:
             httpGet: { path: /ready, port: 9001 }
             periodSeconds: 5
             failureThreshold: 120
-          readinessProbe:         # its replica has caught up
+          readinessProbe:         # its replica has caught up, and it reaches the other founders directly
             httpGet: { path: /ready/replica, port: 9001 }
           volumeMounts:
             - { name: data, mountPath: /data }

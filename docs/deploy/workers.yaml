@@ -8,11 +8,16 @@ spec:
   template:
     metadata: { labels: { app: pictures } }
     spec:
-      securityContext: { runAsUser: 1000, fsGroup: 1000 }
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 1000
+        fsGroup: 1000
+        seccompProfile: { type: RuntimeDefault }
       terminationGracePeriodSeconds: 300  # longer than the longest job
       containers:
         - name: worker
           image: pictures:1       # replace it with your image, which has dchan as the entry point, and your command
+          securityContext: { allowPrivilegeEscalation: false, capabilities: { drop: [ALL] } }
           # Without --listen, a worker takes the address from which it reaches the founders, IPv6 or IPv4, and a free port.
           args: [work, pictures, --http, "[::]:9001", --, /shrink, "{}"]
           env:

@@ -22,6 +22,8 @@ mod commands;
 #[cfg(unix)]
 mod defaults;
 #[cfg(unix)]
+mod deploy_files;
+#[cfg(unix)]
 mod disks;
 #[cfg(unix)]
 mod done;
@@ -84,6 +86,8 @@ mod secrets;
 mod secure;
 #[cfg(unix)]
 mod selections;
+#[cfg(target_os = "linux")]
+mod starts;
 #[cfg(unix)]
 mod stopping;
 mod subjects;
