@@ -11,7 +11,10 @@ use std::{
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::id::is_unprintable;
+use crate::{base::secrets::without_quoted_value, id::is_unprintable};
+
+/// The target of the lines about a worker's failures. `dchan work` turns it off, because it has lines of its own.
+pub(crate) const WORKER_TARGET: &str = "dchan::worker";
 
 /// A rate limiter for log lines that peers, unknown hosts or unstable connections can trigger.
 ///
@@ -131,7 +134,7 @@ impl Held {
 }
 
 /// Displays an error and its sources in one line of limited length, with control characters escaped: parts of it may
-/// come from a peer.
+/// come from a peer. A value that serde has quoted is left out.
 pub(crate) struct ErrorChain<'a>(pub(crate) &'a (dyn Error + 'a));
 
 impl ErrorChain<'_> {
@@ -147,7 +150,7 @@ impl fmt::Display for ErrorChain<'_> {
             source = error.source();
         }
 
-        for char in text.chars().take(Self::MAX_CHARS) {
+        for char in without_quoted_value(&text).chars().take(Self::MAX_CHARS) {
             if is_unprintable(char) {
                 write!(f, "{}", char.escape_default())?;
             } else {

@@ -1,13 +1,11 @@
 //! The retry policy of senders and queues: a limit on attempts, and exponential backoff with jitter between them.
 
+mod cause;
+
 use std::time::Duration;
 
-/// The reason with which a worker asks for a delay that uses no attempt. Earlier releases count an attempt for it.
-pub const SNOOZED: &str = "its worker has snoozed it";
-
-/// The reason of an attempt that was ended for the sake of another job. Such an attempt does not count, unless it was
-/// the last one. Releases up to 0.5 always count it.
-pub const INTERRUPTED: &str = "its command was ended because of another job";
+pub use cause::{Cause, INTERRUPTED, LOST_AGAIN, MISSING_JOB, SNOOZED};
+pub(crate) use cause::{NODE_STOPPED, WORKER_STOPPED};
 
 /// The second delay of a backoff that begins with zero, which doubling would never raise.
 const DELAY_AFTER_ZERO: Duration = Duration::from_secs(1);
@@ -106,7 +104,7 @@ impl Failure {
     pub fn reason(&self) -> &str {
         match self {
             Self::Failed(reason, _) | Self::Refused(reason) => reason,
-            Self::Lost => "the process that had it is gone",
+            Self::Lost => cause::WORKER_LOST,
             Self::Unreadable => "no receiver can decode it",
         }
     }

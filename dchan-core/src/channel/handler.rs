@@ -13,7 +13,10 @@ use tokio::{
 use tracing::Instrument;
 
 use super::{FailureKind, Job, RecvError, Worker};
-use crate::{base::environment, spans::handling_job};
+use crate::{
+    base::{environment, retry::NODE_STOPPED},
+    spans::handling_job,
+};
 
 impl<T: DeserializeOwned + Send + 'static> Worker<T> {
     /// Runs up to `at_once` handlers, each in a task and for at most the time `limit`. Returns once the worker is
@@ -78,7 +81,7 @@ async fn run_attempt<T, Fut, E>(
         let reason = tokio::select! {
             biased;
             () = cancelled => "it was cancelled",
-            () = worker.node.closing().cancelled() => "its node has stopped",
+            () = worker.node.closing().cancelled() => NODE_STOPPED,
         };
 
         // What a handler does after it has settled its job is not part of the job, and so is not interrupted.

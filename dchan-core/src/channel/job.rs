@@ -189,12 +189,12 @@ impl<T: Send + 'static> Job<T> {
     /// Fails this attempt with a reason. The job is retried after its backoff, unless this was the last attempt.
     ///
     /// A queue keeps the first 1,000 bytes of the reason with the job, and a sender puts them into its
-    /// [dead letter](crate::DeadLetter).
+    /// [dead letter](crate::DeadLetter). The worker logs the reason, so keep personal data out of it.
     pub fn fail(self, reason: impl fmt::Display) {
         self.fail_as(FailureKind::Error, &reason);
     }
 
-    /// Like [`fail`](Self::fail). `kind` is what the hook `on_failure` sees.
+    /// Like [`fail`](Self::fail). `kind` is for the log and the hook `on_failure`.
     pub(super) fn fail_as(mut self, kind: FailureKind, reason: &dyn fmt::Display) {
         self.nack_as(kind, NackReason::Failed(truncate_reason(reason)));
     }
@@ -470,7 +470,7 @@ impl<T: Send + 'static> Job<T> {
         self.nack_as(kind, why);
     }
 
-    /// Like [`nack`](Self::nack). `kind` is what the hook `on_failure` sees.
+    /// Like [`nack`](Self::nack). `kind` is for the log and the hook `on_failure`.
     fn nack_as(&mut self, kind: FailureKind, why: NackReason) {
         // An attempt that was told to stop says nothing about the job or its worker, so it does not count as failed.
         let is_cancelled = self.cancelled().now_or_never().is_some();
@@ -479,9 +479,7 @@ impl<T: Send + 'static> Job<T> {
         let Some(value) = self.value.take() else {
             return;
         };
-        if let Some(hook) = &self.worker().on_failure {
-            hook.report(self.envelope(), &why, kind);
-        }
+        self.worker().on_nack(self.envelope(), &why, kind);
 
         self.release_message(value);
         let return_parts =
@@ -640,10 +638,8 @@ fn settle_undecodable(
     shared.inbox.on_undecodable(from, &why);
 
     let nack = NackReason::from(why);
-    if let Some(hook) = &shared.on_failure {
-        // The hook is not called for a job of another type, so the only kind that it sees here is a panic.
-        hook.report(job, &nack, FailureKind::Panic);
-    }
+    // A job of another type uses no attempt, so the only kind of failure here is a panic.
+    shared.on_nack(job, &nack, FailureKind::Panic);
 
     shared
         .inbox

@@ -7,12 +7,7 @@ use std::{
 
 use tracing::error;
 
-use crate::{
-    JobId, Namespace,
-    base::retry::SNOOZED,
-    lane::Meta,
-    wire::{Flags, NackReason},
-};
+use crate::{JobId, Namespace, lane::Meta, wire::Flags};
 
 /// What a replicated queue knows about a job. Returned by [`Job::info`](crate::Job::info).
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -98,16 +93,8 @@ impl Envelope<'_> {
 }
 
 impl FailureHook {
-    /// Calls the hook, unless the job goes back without using an attempt.
-    pub(super) fn report(&self, job: Envelope<'_>, nack: &NackReason, kind: FailureKind) {
-        let reason = match nack {
-            NackReason::Returned | NackReason::Undecodable => return,
-            NackReason::Later(reason, _) if reason == SNOOZED => return,
-            NackReason::Failed(reason)
-            | NackReason::Later(reason, _)
-            | NackReason::Refused(reason) => reason.clone(),
-        };
-
+    /// Calls the hook.
+    pub(super) fn report(&self, job: Envelope<'_>, kind: FailureKind, reason: String) {
         let info = job.info();
         let is_last =
             kind == FailureKind::Refusal || info.as_ref().is_some_and(|info| info.is_last_attempt);

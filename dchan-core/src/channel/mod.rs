@@ -6,6 +6,7 @@
 mod dead_letter;
 mod decode;
 mod error;
+mod failure_log;
 mod handler;
 mod host;
 mod job;
@@ -23,6 +24,7 @@ pub use error::{
     FlushError, OpenError, PermitError, ReceiptError, RecvError, SendError, SendTimeoutError,
     TryRecvError, TrySendError,
 };
+pub(crate) use failure_log::log_suppressed_failures;
 pub use handler::describe_panic;
 pub(crate) use host::HostNode;
 pub use job::{Done, Job};

@@ -12,12 +12,19 @@ use std::{
 use serde::de::DeserializeOwned;
 use tokio_util::sync::CancellationToken;
 
-use super::{FailureHook, HostNode, Job, RecvError, decode::ReassemblyBuffer};
+use super::{
+    FailureHook, FailureKind, HostNode, Job, RecvError,
+    decode::ReassemblyBuffer,
+    failure_log::{log_failure, log_suppressed_failures},
+    job_info::Envelope,
+};
 use crate::{
     Namespace, ReceiverId,
+    base::retry::SNOOZED,
     inbox::{Arrived, Inbox, NextJob},
     metrics::CallTimes,
     timers::on_delivery,
+    wire::NackReason,
 };
 
 /// Receives the [jobs](Job) of a queue, for a loop of your own. [`run`](crate::OpenWorker::run) calls a handler for each
@@ -56,7 +63,7 @@ pub struct Worker<T: Send + 'static> {
 pub(super) struct WorkerShared {
     pub(super) inbox: Arc<Inbox>,
     pub(super) node: Arc<dyn HostNode>,
-    pub(super) on_failure: Option<FailureHook>,
+    on_failure: Option<FailureHook>,
     /// Cancelled once the worker takes no more jobs, by the worker itself or by its node.
     pub(super) stopping: CancellationToken,
 }
@@ -259,6 +266,31 @@ impl<T: DeserializeOwned + Send + 'static> Worker<T> {
             None if next == NextJob::Stopped => Poll::Ready(Err(RecvError::NodeStopped)),
             None => Poll::Ready(Ok(None)),
         }
+    }
+}
+
+impl WorkerShared {
+    /// Logs a failed attempt and calls the application's hook, unless the job goes back without using an attempt.
+    pub(super) fn on_nack(&self, job: Envelope<'_>, nack: &NackReason, kind: FailureKind) {
+        let reason = match nack {
+            NackReason::Returned | NackReason::Undecodable => return,
+            NackReason::Later(reason, _) if reason == SNOOZED => return,
+            NackReason::Failed(reason)
+            | NackReason::Later(reason, _)
+            | NackReason::Refused(reason) => reason,
+        };
+
+        log_failure(&self.inbox, job, kind, reason);
+        if let Some(hook) = &self.on_failure {
+            hook.report(job, kind, reason.clone());
+        }
+    }
+}
+
+impl Drop for WorkerShared {
+    /// The worker and all its jobs are gone, so no later line reports the failures that were left out.
+    fn drop(&mut self) {
+        log_suppressed_failures(&self.inbox, self.inbox.failure_log.take_suppressed());
     }
 }
 

@@ -38,7 +38,7 @@ use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::{
-    Namespace, NodeId, ReceiverId,
+    LogLimit, Namespace, NodeId, ReceiverId,
     changes::Changes,
     lane::{AccountId, ErasedQueue, Meta, Volume},
     metrics::CallTimes,
@@ -72,6 +72,8 @@ pub(crate) struct Inbox {
     returns_jobs: AtomicBool,
     /// Shared by all receivers of the channel in this process.
     pub(crate) undecodable: Arc<UndecodableMessages>,
+    /// Limits the lines about the failed attempts of a worker.
+    pub(crate) failure_log: LogLimit,
     pub(crate) missed: MissedBroadcasts,
     /// The calls that a server has handled. Unset unless the inbox belongs to a server.
     pub(crate) calls: OnceLock<Arc<CallTimes>>,
@@ -178,6 +180,7 @@ impl Inbox {
             progress: Progress::default(),
             returns_jobs: AtomicBool::new(false),
             undecodable,
+            failure_log: LogLimit::default(),
             missed: MissedBroadcasts::default(),
             calls: OnceLock::new(),
             changed: Changes::default(),

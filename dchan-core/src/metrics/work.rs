@@ -33,6 +33,9 @@ pub struct QueueActivity {
     /// The number of jobs that were cancelled, discarded or replaced. This field and those below are only set for
     /// replicated queues.
     pub cancelled: u64,
+    /// The number of times that a job had to run again, by the cause: `failed`, `interrupted`, `worker_stopped`,
+    /// `worker_lost` or `failover`. A cause that has not occurred is left out.
+    pub reruns: BTreeMap<&'static str, u64>,
     /// The number of jobs that have expired before they began.
     pub expired: u64,
     /// The number of ticks of schedules that have added a job.

@@ -11,6 +11,7 @@ use tracing::{info, warn};
 use super::{Health, Inner, Node, expiry_log::ExpiryLog};
 use crate::{
     Breach, Namespace,
+    channel::log_suppressed_failures,
     metrics::{BroadcastMetrics, ListMetrics, Metrics, NamespaceMetrics, PeerMetrics},
     peers::Peer,
 };
@@ -186,6 +187,7 @@ impl Inner {
                 let namespace = &inbox.namespace;
                 warn!(%namespace, kind, suppressed, "similar log lines were suppressed");
             }
+            log_suppressed_failures(&inbox, inbox.failure_log.overdue());
         }
 
         // `noisy` lists the peers with suppressed lines, so that the others need not be visited.

@@ -21,8 +21,8 @@ pub use self::{
 };
 use super::Node;
 use crate::{
-    Held, JobCounts, Namespace, OutboxMetrics, QueueActivity, ReplicaMetrics, channel::OpenError,
-    router::Choice,
+    Addr, Held, JobCounts, Namespace, NodeId, OutboxMetrics, QueueActivity, ReplicaMetrics,
+    channel::OpenError, router::Choice,
 };
 
 /// A node, as a durable queue uses it: to send jobs, to find them again after a restart, and to publish metrics.
@@ -125,6 +125,11 @@ impl QueueHost<'_> {
     /// Applies the node's [rate limit](crate::LogLimit::pass) to a warning. The node logs how many it has suppressed.
     pub fn may_log(self, kind: &'static str) -> Option<Held> {
         self.0.inner().shared.log.pass(kind)
+    }
+
+    /// Returns the address of another node, which is still known for a while after it has left the view.
+    pub fn last_addr(self, node: NodeId) -> Option<Addr> {
+        self.0.inner().peers.known(node)?.metrics().addr
     }
 
     /// Sets or clears the [fault](crate::Metrics::queue_faults) of a queue. Returns whether the fault changed.

@@ -11,7 +11,7 @@ use std::{
 use futures::future::join_all;
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
-use tracing::warn;
+use tracing::{field, warn};
 
 use super::{Inner, Node, guard::NodeGuard, open::Opening};
 use crate::{
@@ -19,7 +19,7 @@ use crate::{
     channel::{FailedAttempt, FailureHook, Job, OpenError, Worker},
     inbox::Inbox,
     lane::{DEFAULT_CAPACITY, Volume},
-    log::clamp_setting,
+    log::{ErrorChain, WORKER_TARGET, clamp_setting},
     router::{AttemptRules, Policy, Router},
 };
 
@@ -63,9 +63,12 @@ impl Node {
     /// counts as in progress until the application reports it as done. By default, a worker holds one job at a time.
     /// Use [`at_once`](OpenWorker::at_once) to raise that limit.
     ///
+    /// A worker logs its failed attempts as warnings with the target `dchan::worker`: up to 5 a minute of each
+    /// [kind](crate::FailureKind), and the number of the others. [`on_failure`](OpenWorker::on_failure) sees all of them.
+    ///
     /// # Errors
     ///
-    /// Returns an [`OpenError`] if the worker cannot be opened.
+    /// Returns an [`OpenError`] if the worker cannot be opened, and logs it.
     ///
     /// # Cancel safety
     ///
@@ -225,48 +228,70 @@ impl<T: DeserializeOwned + Send + 'static> IntoFuture for OpenWorker<T> {
     type Output = Result<Worker<T>, OpenError>;
     type IntoFuture = Opening<Worker<T>>;
 
-    /// Creates the inbox, and waits until the membership has registered the worker.
     fn into_future(self) -> Self::IntoFuture {
-        self.guard.inner().clone().opening(async move {
-            let inner = self.guard.inner().clone();
-
-            // A queue that restarts asks the workers' nodes which of its jobs they have or have finished (protocol rule
-            // 46). So the node must answer such questions, and the worker must record its outcomes for them.
-            inner.serve_job_states()?;
-            let inbox = inner.add_inbox(self.name?, self.capacity, false)?;
-            inbox.with(|core| {
-                core.set_worker(self.capacity);
-                if inbox.namespace.is_service() {
-                    core.keep_standing_slots();
-                }
-                let finished = inner.shared.finished_jobs.of_queue(&inbox.namespace);
-                core.remember_in(finished, inner.shared.fence.clone());
-            });
-            let slots = self.capacity.messages;
-            let stopping = inner.workers_stopping.child_token();
-            let mut worker =
-                Worker::new(inbox.clone(), self.guard, slots, self.on_failure, stopping);
-
-            // A shutdown waits only for the jobs of the workers that exist when it begins. This check comes after the
-            // inbox is added, so the shutdown either finds this worker or keeps it from opening. So does
-            // `stop_workers`.
-            if inner.is_stopping.load(Relaxed) || inner.has_stopped_worker(&inbox) {
-                return Err(OpenError::NodeStopped);
-            }
-
-            // If this is cancelled, dropping the worker removes it from the membership view.
-            inner.register(&inbox).await?;
-
-            // If the worker was stopped meanwhile, its removal from the view may have come before its registration.
-            if inner.has_stopped_worker(&inbox) {
-                worker.close();
-            }
-            Ok(worker)
+        let inner = self.guard.inner().clone();
+        inner.clone().opening(async move {
+            let name = self.name.clone().ok();
+            self.open().await.inspect_err(|error| inner.log_unopened_worker(name, error))
         })
     }
 }
 
+impl<T: DeserializeOwned + Send + 'static> OpenWorker<T> {
+    /// Creates the inbox, and waits until the membership has registered the worker.
+    async fn open(self) -> Result<Worker<T>, OpenError> {
+        let inner = self.guard.inner().clone();
+
+        // A queue that restarts asks the workers' nodes which of its jobs they have or have finished (protocol rule
+        // 46). So the node must answer such questions, and the worker must record its outcomes for them.
+        inner.serve_job_states()?;
+        let inbox = inner.add_inbox(self.name?, self.capacity, false)?;
+        inbox.with(|core| {
+            core.set_worker(self.capacity);
+            if inbox.namespace.is_service() {
+                core.keep_standing_slots();
+            }
+            let finished = inner.shared.finished_jobs.of_queue(&inbox.namespace);
+            core.remember_in(finished, inner.shared.fence.clone());
+        });
+        let slots = self.capacity.messages;
+        let stopping = inner.workers_stopping.child_token();
+        let mut worker = Worker::new(inbox.clone(), self.guard, slots, self.on_failure, stopping);
+
+        // A shutdown waits only for the jobs of the workers that exist when it begins. This check comes after the
+        // inbox is added, so the shutdown either finds this worker or keeps it from opening. So does
+        // `stop_workers`.
+        if inner.is_stopping.load(Relaxed) || inner.has_stopped_worker(&inbox) {
+            return Err(OpenError::NodeStopped);
+        }
+
+        // If this is cancelled, dropping the worker removes it from the membership view.
+        inner.register(&inbox).await?;
+
+        // If the worker was stopped meanwhile, its removal from the view may have come before its registration.
+        if inner.has_stopped_worker(&inbox) {
+            worker.close();
+        }
+        Ok(worker)
+    }
+}
+
 impl Inner {
+    /// Logs why a worker was not opened, because programs spawn their workers, and never see that error. `name` is `None`
+    /// if it is invalid, which the error then explains.
+    fn log_unopened_worker(&self, name: Option<Namespace>, error: &OpenError) {
+        // A server has a worker too, but its opening is always awaited.
+        if name.as_ref().is_some_and(Namespace::is_service) {
+            return;
+        }
+        let Some(held) = self.shared.log.pass("unopened worker") else {
+            return;
+        };
+
+        let queue = name.map(field::display);
+        warn!(target: WORKER_TARGET, queue, error = %ErrorChain(error), suppressed = held.lines(), "a worker cannot be opened");
+    }
+
     /// Sets the policy for the failed messages of a channel. Fails if another sender on this node has set a different
     /// policy. Holds the router of the dead-letter channel until this channel's router is removed.
     pub(super) fn set_policy(

@@ -19,7 +19,8 @@ use dchan_core::{
     internal::{
         JobOutcome, JobState as StateAtWorker, LentJob, QueueHost, QueueSender, QueuedJob,
         environment,
-        retry::{Failure, Retry},
+        retry::{Cause, Failure, Retry},
+        secrets::without_quoted_value,
     },
 };
 use futures::{FutureExt, future::join};
@@ -291,15 +292,26 @@ impl Home {
         self.counters.lock().attempts_failed += u64::from(is_attempt);
         let line = match (policy.decide(failure, attempt, environment::jitter()), failure) {
             (Retry::After(delay), _) => {
+                self.log_rerun(id, attempt, reason);
                 return self.store.retry_after(id.0, delay, reason, is_attempt);
             }
             (Retry::GiveUp, Failure::Refused(_)) => "job was refused: it stays in the queue",
             (Retry::GiveUp, _) => "job has failed: it stays in the queue",
         };
         if let Some(held) = self.log.pass(line) {
-            warn!(target: targets::FEEDER, queue = %self.name, job = %id, attempt, reason, suppressed = held.lines(), "{line}");
+            warn!(target: targets::FEEDER, queue = %self.name, job = %id, attempt, reason = &*without_quoted_value(reason), suppressed = held.lines(), "{line}");
         }
         self.store.fail(id.0, reason);
+    }
+
+    /// Logs why a job runs again, unless its worker has asked for that, and so has logged it.
+    fn log_rerun(&self, id: JobId, attempt: u32, reason: &str) {
+        let cause = Cause::of(reason);
+        if cause != Cause::Failed
+            && let Some(held) = self.log.pass(cause.name())
+        {
+            warn!(target: targets::FEEDER, queue = %self.name, job = %id, attempt, reason, cause = cause.name(), suppressed = held.lines(), "job runs again");
+        }
     }
 
     /// Returns a number that distinguishes an unfinished job from other jobs with the same id, both

@@ -6,13 +6,14 @@ pub use crate::json::{
 };
 pub use crate::{
     bytes::ByteSize,
+    command::CommandReport,
     reason_counter::ReasonCounter,
-    reasons::{ReasonGroup, are_reasons_alike, group_reasons, reason_matches},
+    reasons::{ReasonGroup, are_reasons_alike, group_reasons, reason_contains, reason_matches},
     report::{
-        CopyReport, CrashLoopReport, FailedJob, FailedReport, FailureReport, LOST_AGAIN,
-        LeaderReport, LinkReport, LossReport, MISSING_JOB, PositionalReport, QueueReport,
-        ReceiverReport, ReplicaReport, Report, STUCK_MOVE, SeenQueue, SendersReport, ServerReport,
-        ShortageReport, StallReport, WorkerReport, is_loss, wall_clock,
+        CopyReport, CrashLoopReport, FailedJob, FailedReport, FailureReport, LeaderReport,
+        LinkReport, LossReport, PositionalReport, QueueReport, ReceiverReport, ReplicaReport,
+        Report, STUCK_MOVE, SeenQueue, SendersReport, ServerReport, ShortageReport, StallReport,
+        WorkerReport, wall_clock,
     },
     tags::NAME_TAG,
 };

@@ -2,29 +2,13 @@
 
 use std::time::UNIX_EPOCH;
 
-use dchan_core::{
-    Expiries, JobCounts, JobId, NodeId, OutboxMetrics,
-    internal::{environment, retry::Failure},
-};
+use dchan_core::{Expiries, JobCounts, JobId, NodeId, OutboxMetrics, internal::environment};
 use serde::{Deserialize, Serialize};
 
-use crate::{copies::CopyRow, dispatch::Dispatch};
+use crate::{command::CommandReport, copies::CopyRow, dispatch::Dispatch};
 
 /// The prefix of the fault of a local queue that is intact, but whose jobs cannot move into the replicated queue.
 pub const STUCK_MOVE: &str = "its jobs cannot move into the replicated queue: ";
-
-/// The reason of a job whose attempt has ended because no worker had it after a failover.
-pub const MISSING_JOB: &str =
-    "it was handed out when the leader changed, and no worker has it: it may never have begun";
-
-/// Follows the reason of a [loss](is_loss) that is not the first in a row.
-pub const LOST_AGAIN: &str = " (again)";
-
-/// Returns whether an attempt with this reason has ended because its worker was lost, or its job was missing.
-pub fn is_loss(reason: &str) -> bool {
-    let reason = reason.strip_suffix(LOST_AGAIN).unwrap_or(reason);
-    reason == Failure::Lost.reason() || reason == MISSING_JOB
-}
 
 /// The status of one node. Nodes of all versions ask each other, so fields may be added, but never renamed or removed.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -69,6 +53,8 @@ pub struct Report {
     pub certificates: Option<Expiries>,
     /// The number of channels that `senders` or `receivers` sums under the name `*`, whichever is higher.
     pub summed_channels: usize,
+    /// The command of `dchan work` or `dchan serve`, while it gets no jobs or calls. Releases up to 0.7 do not tell.
+    pub command: Option<CommandReport>,
 }
 
 /// A node's part in the replicated queues.
@@ -147,6 +133,8 @@ pub struct LossReport {
     pub age: f64,
     /// The node's name. Empty if it had none.
     pub name: String,
+    /// Some of the channels and queues that it received from. Release 0.7 reports none.
+    pub channels: Vec<String>,
 }
 
 /// A receiver that holds up broadcasts of the node.

@@ -39,7 +39,17 @@ fn a_worker_logs_a_few_failures_and_counts_the_others() {
 }
 
 #[test]
-fn so_does_a_server() {
+fn a_failed_attempt_is_logged_once_whatever_the_filter() {
+    for verbosity in [&[][..], &["-vvv"]] {
+        let cluster = Cluster::start();
+        let work = work_script(&cluster, verbosity, "exit 1");
+        send(&cluster, &[], "job\n").ends_with(1);
+        assert_eq!(logged_and_suppressed(work, "has failed"), (1, 0), "{verbosity:?}");
+    }
+}
+
+#[test]
+fn a_server_logs_a_few_failures_and_counts_the_others() {
     let cluster = Cluster::start();
     let server = serve_script(&cluster, &[], "exit 1");
     for call in (0..8)

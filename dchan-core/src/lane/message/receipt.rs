@@ -50,7 +50,7 @@ pub(crate) struct ReceiptCell {
     allows_delayed_ack: bool,
     /// The caller of a request has stopped waiting, so the request must not go to another receiver.
     is_withdrawn: AtomicBool,
-    /// The receiver that has the message, if it is a request.
+    /// The receiver that has the message, if it is a request or the job of a queue.
     target: Mutex<Option<Target>>,
     /// Objects in the message that must learn its outcome.
     passed: OnceLock<Vec<Arc<dyn Passed>>>,
@@ -99,15 +99,15 @@ impl ReceiptCell {
         self.target.lock().get_or_insert(to);
     }
 
-    /// Records the receiver that a request from the router's backlog is given to.
+    /// Records the receiver that a message from the router's backlog is given to.
     pub(crate) fn on_moved(&self, to: Target) {
-        // Only a request needs its target, and each request that can move allows a delayed acknowledgement.
+        // Only requests and the jobs of queues need their targets, and all that can move allow a delayed acknowledgement.
         if self.allows_delayed_ack {
             *self.target.lock() = Some(to);
         }
     }
 
-    /// The receiver that has the request, or had it last. `None` if none was recorded yet, even if the request was
+    /// The receiver that has the message, or had it last. `None` if none was recorded yet, even if the message was
     /// sent.
     pub(crate) fn target(&self) -> Option<Target> {
         *self.target.lock()

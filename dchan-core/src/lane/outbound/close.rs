@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use super::{Limits, Outbound, Phase, RetainedMeta};
 use crate::{
-    base::retry::Failure,
+    base::retry::{Failure, WORKER_STOPPED},
     lane::{LaneFault, Message, Outcome, Returned, Volume, send_buffer::SentFrame},
     wire::{DataHeader, Flags, Skipped},
 };
@@ -79,7 +79,7 @@ impl Outbound {
                 request.meta.settle(Outcome::Failed);
             }
         }
-        let failure = Failure::Failed("the worker stopped".into(), Some(Duration::ZERO));
+        let failure = Failure::Failed(WORKER_STOPPED.into(), Some(Duration::ZERO));
         let mut returned = self.return_begun(begun, &failure);
 
         // The receiver has named all that it took, so it has certainly not begun the other messages.

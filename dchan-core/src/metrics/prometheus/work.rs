@@ -3,7 +3,10 @@
 use std::collections::BTreeMap;
 
 use super::text::{Labelled, Text, counter, gauge, histogram, label, with_label};
-use crate::{Metrics, Namespace, QueueLeaderMetrics, ReplicaMetrics, ServerMetrics, WorkerMetrics};
+use crate::{
+    Metrics, Namespace, QueueLeaderMetrics, ReplicaMetrics, ServerMetrics, WorkerMetrics,
+    base::retry::Cause,
+};
 
 /// The values of the label `priority`, in the order of `QueueActivity::oldest_by_priority`.
 const PRIORITIES: [&str; 3] = ["high", "normal", "low"];
@@ -87,12 +90,24 @@ impl Text {
         self.histograms(family, &queues, |queue| Some(&queue.runs));
     }
 
-    /// Writes what only replicated queues have: cancellations, expiries, schedules, limits and priorities.
+    /// Writes what only replicated queues have: reruns, cancellations, expiries, schedules, limits and priorities.
     pub(super) fn replicated_queue_activity(&mut self, metrics: &Metrics) {
         let queues = match leader(metrics) {
             Some(leader) => replicated_queues(&leader.queue_activity),
             None => Vec::new(),
         };
+
+        let family =
+            counter("dchan_job_reruns_total", "Times that a job had to run again, by cause.");
+        self.begin(family);
+        for queue in &queues {
+            // Each cause has a sample from the start, so that a rate shows its first occurrence.
+            for cause in Cause::ALL.map(Cause::name) {
+                let labels = with_label(&queue.labels, label("cause", &cause));
+                let reruns = queue.metrics.reruns.get(cause).copied().unwrap_or(0);
+                self.sample(family.name, &labels, reruns);
+            }
+        }
 
         let family = counter(
             "dchan_jobs_cancelled_total",

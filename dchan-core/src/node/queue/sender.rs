@@ -11,7 +11,7 @@ use std::{fmt, num::NonZeroU64, sync::Arc};
 use bytes::Bytes;
 
 use crate::{
-    Headers, JobId, Namespace, StoredMessage,
+    Headers, JobId, Namespace, NodeId, StoredMessage,
     channel::{HostNode, OpenError},
     lane::{Attempt, JobOutcome, JobOutcomes, Meta, Queued, ReceiptCell},
     node::{Node, guard::NodeGuard},
@@ -38,6 +38,11 @@ impl LentJob {
     /// Returns whether the job has a final outcome.
     pub fn is_settled(&self) -> bool {
         self.0.outcome().is_some()
+    }
+
+    /// Returns the node of the worker that has the job, or had it last.
+    pub fn worker(&self) -> Option<NodeId> {
+        self.0.target().map(|target| target.node)
     }
 }
 

@@ -5,21 +5,23 @@
 //! - To *give back* a held job settles its loan without an attempt, so that the job waits again.
 //! - The *entry in flight* is the one entry that is proposed, and not applied yet.
 
+mod ended_attempt;
+
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     time::Duration,
 };
 
 use dchan_core::{
-    LogLimit, NodeId,
+    NodeId,
     internal::{
         environment,
-        retry::{Failure, Retry},
+        retry::{Cause, Failure, MISSING_JOB, Retry},
     },
 };
 use tokio::{sync::oneshot, time::Instant};
-use tracing::warn;
 
+use self::ended_attempt::{EndedAttempt, Sequel};
 use super::{
     action_log::ActionLog, busy_nodes::BusyNodes, leases::SingletonLeases, lending::Lending,
     losses, room::Room, timetable::Timetable, topic_activity::TopicActivity, watches::Watches,
@@ -30,7 +32,6 @@ use crate::{
     options::limits::Limits,
     protocol::{Answer, MAX_REASON_LEN, Request},
     state::{Job, Options, PacedState, QueueNumber, State, raft_time},
-    targets,
 };
 
 /// From this many waiting requests on, those whose calls have ended are dropped. The services admit fewer calls at a time.
@@ -226,23 +227,18 @@ impl Agenda {
     }
 
     /// Settles the loan of a job whose attempt has failed. Its retry policy decides whether it is retried, or has
-    /// failed for good.
-    pub(super) fn fail_attempt(
+    /// failed for good. Returns the attempt for the log, unless the job is snoozed or cancelled.
+    pub(super) fn fail_attempt<'a>(
         &mut self,
-        state: &State,
+        state: &'a State,
         number: JobNumber,
-        failure: &Failure,
-        log: &LogLimit,
-    ) {
-        let Some(job) = state.jobs().get(number) else {
-            return;
-        };
-        let Some(queue) = state.queue(job.queue) else {
-            return;
-        };
-
+        failure: &'a Failure,
+    ) -> Option<EndedAttempt<'a>> {
+        let job = state.jobs().get(number)?;
         let attempt = state.jobs().attempts(number, job) + 1;
         let reason = truncated(failure.reason(), MAX_REASON_LEN);
+        let cause = Cause::of(reason);
+
         let policy = state.retry_policy(number, job);
         let back = match policy.decide(failure, attempt, environment::jitter()) {
             // The worker has snoozed the job or was interrupted, which uses no attempt.
@@ -251,28 +247,64 @@ impl Agenda {
             }
             // Any return removes a cancelled job, so it is not reported as failed.
             Retry::GiveUp if state.jobs().options(number).is_cancelled => Return::Unbegun,
-            Retry::After(_) if losses::is_loss(reason) && losses::was_lost(job) => {
+            Retry::After(_) if cause.is_loss() && losses::was_lost(job) => {
                 losses::retry_later(&policy, attempt, reason)
             }
             Retry::After(delay) => Return::Retry { delay: millis(delay), reason: reason.into() },
-            Retry::GiveUp => {
-                let line = match failure {
-                    Failure::Refused(_) => "job was refused: it stays in the queue",
-                    _ => "job has failed: it stays in the queue",
-                };
-                if let Some(suppressed) = log.pass(line) {
-                    warn!(target: targets::LEADER_AGENDA, queue = %queue.name, job = %job.id(), attempt, reason, suppressed = suppressed.lines(), "{line}");
-                }
-                Return::Fail { reason: reason.into() }
-            }
+            Retry::GiveUp => Return::Fail { reason: reason.into() },
+        };
+        let sequel = match (&back, failure) {
+            (Return::Fail { .. }, Failure::Refused(_)) => Some(Sequel::Refused),
+            (Return::Fail { .. }, _) => Some(Sequel::Failed),
+            (Return::Snoozed { .. }, _) if cause != Cause::Interrupted => None,
+            _ => Some(Sequel::RunsAgain),
         };
 
-        if losses::is_loss(reason)
+        if cause.is_loss()
             && let Some(lending) = self.queues.get_mut(&job.queue)
         {
             lending.crashes.on_loss(number, job);
         }
         self.settle(job.queue, number, Some(back));
+        self.count_attempt(state, number, reason, cause, sequel?)
+    }
+
+    /// Settles the loan of a job that no worker has after a failover, without using an attempt. The job may have begun
+    /// in a process that is gone, so this returns the attempt for the log, unless the job is cancelled.
+    pub(super) fn return_missing<'a>(
+        &mut self,
+        state: &'a State,
+        number: JobNumber,
+    ) -> Option<EndedAttempt<'a>> {
+        let job = state.jobs().get(number)?;
+        self.settle(job.queue, number, Some(Return::Missing));
+        self.count_attempt(state, number, MISSING_JOB, Cause::Failover, Sequel::RunsAgain)
+    }
+
+    /// Counts the current attempt of a job if the job runs again, and describes it. Returns `None` for a cancelled job,
+    /// which any return removes.
+    fn count_attempt<'a>(
+        &mut self,
+        state: &'a State,
+        number: JobNumber,
+        reason: &'a str,
+        cause: Cause,
+        sequel: Sequel,
+    ) -> Option<EndedAttempt<'a>> {
+        let job = state.jobs().get(number)?;
+        if state.jobs().options(number).is_cancelled {
+            return None;
+        }
+
+        if let Sequel::RunsAgain = sequel
+            && let Some(lending) = self.queues.get_mut(&job.queue)
+        {
+            *lending.activity.reruns.entry(cause.name()).or_default() += 1;
+        }
+
+        let queue = &state.queue(job.queue)?.name;
+        let attempt = state.jobs().attempts(number, job) + 1;
+        Some(EndedAttempt { queue, job: job.id(), attempt, reason, cause, sequel })
     }
 
     /// Lends and hands out no more jobs in this term, and gives back the held ones.

@@ -40,7 +40,8 @@ use tracing::{debug, error};
 use super::{
     LEASE_CHECK_PERIOD, Leader,
     agenda::Agenda,
-    content_pool::{ContentPool, Share},
+    capacity::pool_size,
+    content_pool::Share,
     lending::is_outranked,
     losses::missing,
     read_ahead::{Content, ReadAhead, Room},
@@ -50,7 +51,6 @@ use crate::{
     entry::{JobNumber, Return, millis},
     state::{Job, Options, PacedState, QueueNumber, State, raft_time},
     targets,
-    view::budget::Budget,
 };
 
 /// The maximum number of jobs that are handed out before the feeder looks at outcomes again.
@@ -469,9 +469,8 @@ impl Feeder {
         }
 
         self.update_share();
-        let capacity = self.leader.budget.borrow().as_ref().map_or(u64::MAX, Budget::capacity);
-        let size = ContentPool::size(capacity, state.total_usage().memory + state.queue_overhead());
         let job_len = state.usage(self.queue).disk / state.jobs().total(self.queue).max(1) as u64;
+        let size = pool_size(self.leader.budget.borrow().as_ref(), state, job_len);
 
         // Each byte that the queue takes also lowers its limit.
         let bytes = self.share.room(size, job_len, large_len).div_ceil(2);
@@ -523,8 +522,11 @@ impl Feeder {
     }
 
     fn fail_unsent(&self, number: JobNumber, failure: &Failure) {
-        self.leader
-            .with(|agenda, state| agenda.fail_attempt(state, number, failure, &self.leader.log));
+        self.leader.with(|agenda, state| {
+            if let Some(ended) = agenda.fail_attempt(state, number, failure) {
+                ended.log(&self.leader.node, None);
+            }
+        });
         self.leader.has_news.notify_one();
     }
 
@@ -597,11 +599,15 @@ impl Feeder {
             JobOutcome::Unknown => return,
             JobOutcome::Failed { reason, retry_in } => Failure::Failed(reason, retry_in),
             JobOutcome::Refused { reason } => Failure::Refused(reason),
-            JobOutcome::Lost => {
-                lending.redeliveries.on_lost(id, Some(number), lent);
-                Failure::Lost
-            }
+            JobOutcome::Lost => Failure::Lost,
         };
-        agenda.fail_attempt(state, number, &failure, &self.leader.log);
+
+        let worker = lent.worker();
+        if failure == Failure::Lost {
+            lending.redeliveries.on_lost(id, Some(number), lent);
+        }
+        if let Some(ended) = agenda.fail_attempt(state, number, &failure) {
+            ended.log(&self.leader.node, worker);
+        }
     }
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use dchan_core::{LogLimit, internal::retry::Failure};
+use dchan_core::internal::retry::Failure;
 use tokio::sync::oneshot;
 
 use super::{
@@ -32,7 +32,7 @@ pub(crate) fn propose(
     agenda.timetable.set_offset(WALL as i64, state, now.as_millis() as u64);
     if let Some(job) = agenda.running().min() {
         let failure = Failure::Failed("busy".into(), None);
-        agenda.fail_attempt(state, job, &failure, &LogLimit::default());
+        agenda.fail_attempt(state, job, &failure);
     }
     agenda.add_request(request, Requester { node: None, answer: oneshot::channel().0 })?;
 

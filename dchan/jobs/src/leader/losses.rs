@@ -7,10 +7,8 @@ use std::time::Duration;
 
 use dchan_core::internal::{
     environment,
-    retry::{Failure, RetryPolicy},
+    retry::{Cause, Failure, LOST_AGAIN, MISSING_JOB, RetryPolicy},
 };
-pub(super) use dchan_report::internal::is_loss;
-use dchan_report::internal::{LOST_AGAIN, MISSING_JOB};
 
 use crate::{
     entry::{JobNumber, Millis, Return, millis},
@@ -60,6 +58,11 @@ pub(super) fn missing() -> Failure {
     Failure::Failed(MISSING_JOB.into(), Some(Duration::ZERO))
 }
 
+/// Returns whether an attempt with this reason was a loss.
+pub(super) fn is_loss(reason: &str) -> bool {
+    Cause::of(reason).is_loss()
+}
+
 /// Returns whether the last attempt of a job was a loss.
 pub(super) fn was_lost(job: &Job) -> bool {
     job.reason().is_some_and(is_loss)
@@ -67,9 +70,7 @@ pub(super) fn was_lost(job: &Job) -> bool {
 
 /// Returns whether the last two attempts of a job were losses, and it gets another.
 pub(super) fn was_lost_again(job: &Job) -> bool {
-    job.reason()
-        .and_then(|reason| reason.strip_suffix(LOST_AGAIN))
-        .is_some_and(is_loss)
+    was_lost(job) && job.reason().is_some_and(|reason| reason.ends_with(LOST_AGAIN))
 }
 
 /// Returns the retry of a job after two or more losses in a row. `attempts` includes the last of them.

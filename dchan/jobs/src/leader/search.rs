@@ -19,7 +19,7 @@ use std::{
 };
 
 use dchan_core::{
-    Boot, CallError, JobId, Namespace, NodeId,
+    Boot, CallContext, CallError, JobId, Namespace, NodeId,
     internal::{
         FencedOutcome, JobOutcome, JobState as StateAtWorker, QueueHost,
         environment::{self, observe},
@@ -66,8 +66,8 @@ struct Search<'a> {
     processes: BTreeMap<ProcessId, Process>,
     /// The sought jobs, by id and stamp.
     sought: HashMap<LoanId, JobNumber>,
-    /// The failures that processes have reported, or have caused by their end.
-    failures: HashMap<JobNumber, Failure>,
+    /// The failures that processes have reported, or have caused by their end, each with the node of that process.
+    failures: HashMap<JobNumber, (Failure, NodeId)>,
     /// The jobs that workers have handed back, or have not begun.
     returned: BTreeSet<JobNumber>,
 }
@@ -241,8 +241,10 @@ pub(super) fn on_last_outcomes(
             _ if agenda.sought(state, number).is_none() => {}
             JobOutcome::Returned => agenda.settle(job.queue, number, Some(Return::Unbegun)),
             outcome => {
-                if let Some(failure) = failure_of(outcome) {
-                    agenda.fail_attempt(state, number, &failure, &leader.log);
+                if let Some(failure) = failure_of(outcome)
+                    && let Some(ended) = agenda.fail_attempt(state, number, &failure)
+                {
+                    ended.log(&leader.node, CallContext::current().map(|call| call.from()));
                 }
             }
         }
@@ -314,7 +316,7 @@ impl<'a> Search<'a> {
             if host.has_ended(node, boot) || (is_member && host.is_presumed_gone(node, boot)) {
                 process.is_known = true;
                 for job in std::mem::take(&mut process.in_hand) {
-                    self.failures.entry(job).or_insert(Failure::Lost);
+                    self.failures.entry(job).or_insert((Failure::Lost, node));
                 }
             } else if !process.is_asked {
                 process.is_asked = true;
@@ -355,7 +357,7 @@ impl<'a> Search<'a> {
                 }
                 StateAtWorker::Over(outcome) => {
                     if let Some(failure) = failure_of(outcome) {
-                        self.failures.insert(number, failure);
+                        self.failures.insert(number, (failure, node));
                     }
                 }
             }
@@ -365,7 +367,7 @@ impl<'a> Search<'a> {
         // had are then lost.
         if QueueHost(&self.leader.node).has_ended(node, boot) {
             for job in had_before {
-                self.failures.entry(job).or_insert(Failure::Lost);
+                self.failures.entry(job).or_insert((Failure::Lost, node));
             }
         }
 
@@ -420,14 +422,21 @@ impl<'a> Search<'a> {
 
                 // The queue may have got fewer attempts since the job was lent.
                 let is_counted = job.is_counted || state.is_last_attempt(number, job);
-                if let Some(failure) = failures.remove(&number) {
-                    agenda.fail_attempt(state, number, &failure, &leader.log);
-                } else if returned.contains(&number) {
-                    agenda.settle(job.queue, number, Some(Return::Unbegun));
-                } else if is_counted {
-                    agenda.fail_attempt(state, number, &missing(), &leader.log);
-                } else {
-                    agenda.settle(job.queue, number, Some(Return::Missing));
+                let (failure, worker) = match failures.remove(&number) {
+                    Some((failure, worker)) => (Some(failure), Some(worker)),
+                    None if returned.contains(&number) => {
+                        agenda.settle(job.queue, number, Some(Return::Unbegun));
+                        continue;
+                    }
+                    None => (is_counted.then(missing), None),
+                };
+
+                let ended = match &failure {
+                    Some(failure) => agenda.fail_attempt(state, number, failure),
+                    None => agenda.return_missing(state, number),
+                };
+                if let Some(ended) = ended {
+                    ended.log(&leader.node, worker);
                 }
             }
 

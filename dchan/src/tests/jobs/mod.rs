@@ -1,13 +1,17 @@
 //! Replicated queues in test clusters, in virtual time.
 
 mod accidents;
+mod action_log;
 mod attempts;
 mod backups;
 mod batches;
+mod captured_log;
+mod deletions;
 mod dispatch;
 mod ends;
 mod failover;
 mod groups;
+mod logs;
 mod long_jobs;
 mod operators;
 mod options;

@@ -1,48 +1,9 @@
 //! Options whose values defeat them.
 
-use std::{io, sync::OnceLock};
-
 use dchan_core::JobId;
 use tokio::time::Instant;
-use tracing::{
-    Dispatch, Level,
-    subscriber::{DefaultGuard, NoSubscriber},
-};
-use tracing_subscriber::util::SubscriberInitExt;
 
-use super::*;
-
-#[derive(Clone, Default)]
-struct Log(Seen<u8>);
-
-impl Log {
-    /// Captures the warnings of this thread while the guard exists.
-    fn capture() -> (Self, DefaultGuard) {
-        // With only one subscriber, tracing keeps the interest of the thread that first reaches a line, which may have none.
-        static SECOND_SUBSCRIBER: OnceLock<Dispatch> = OnceLock::new();
-        SECOND_SUBSCRIBER.get_or_init(|| Dispatch::new(NoSubscriber::new()));
-
-        let log = Self::default();
-        let writer = log.clone();
-        let subscriber = tracing_subscriber::fmt().with_max_level(Level::WARN);
-        (log, subscriber.with_writer(move || writer.clone()).set_default())
-    }
-
-    /// Returns whether the lines since the last call contain this text.
-    fn has(&self, text: &str) -> bool {
-        String::from_utf8(std::mem::take(&mut self.0.lock())).unwrap().contains(text)
-    }
-}
-
-impl io::Write for Log {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.0.lock().write(bytes)
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
-}
+use super::{captured_log::Log, *};
 
 #[tokio::test(start_paused = true)]
 async fn an_option_that_can_have_no_use_gets_a_warning() {
