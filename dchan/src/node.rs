@@ -8,10 +8,11 @@ use std::sync::Arc;
 use std::{fmt, ops::Deref, path::Path, time::Duration};
 
 #[cfg(feature = "queue")]
+use dchan_core::{Addr, FounderChange, JobId, MembershipError, Namespace, NodeId};
 use dchan_core::{
-    Addr, FounderChange, JobId, MembershipError, Namespace, NodeId, internal::QueueHost,
+    OpenClient, OpenReceiver, OpenSender, OpenServer, OpenSubjects, OpenWorker, ShutdownError,
+    internal::{Erased, QueueHost},
 };
-use dchan_core::{ShutdownError, internal::Erased};
 #[cfg(feature = "queue")]
 use dchan_jobs::{
     Backup, Batch, OpenJobs, OpenQueueError, QueueChange, QueueError, Topic,
@@ -25,6 +26,7 @@ use dchan_local_queue::{
         replicate_everywhere, stranded_jobs,
     },
 };
+use serde::{Serialize, de::DeserializeOwned};
 use tracing::warn;
 
 use crate::overview::{Overview, ReportedQueues, offer};
@@ -38,11 +40,12 @@ const TAKEOVER_DELAY_FACTOR: u32 = 4;
 ///
 /// Start a node with [`Node::builder`]. Cloning the handle is cheap, and all clones refer to the same node.
 ///
-/// Most methods come from [`dchan_core::Node`], to which this type dereferences:
+/// - Channels and jobs: [`sender`](Self::sender), [`receiver`](Self::receiver) and [`worker`](Self::worker).
+/// - Request/reply: [`serve`](Self::serve) and [`client`](Self::client).
+/// - Publish and subscribe: [`subjects`](Self::subjects).
 ///
-/// - Channels and jobs: [`sender`](dchan_core::Node::sender), [`receiver`](dchan_core::Node::receiver) and
-///   [`worker`](dchan_core::Node::worker).
-/// - Request/reply: [`serve`](dchan_core::Node::serve) and [`client`](dchan_core::Node::client).
+/// Further methods come from [`dchan_core::Node`], to which this type dereferences:
+///
 /// - Monitoring: [`health`](dchan_core::Node::health), [`metrics`](dchan_core::Node::metrics) and
 ///   [`ledger`](dchan_core::Node::ledger).
 /// - Cluster information: [`view`](dchan_core::Node::view) and [`addr`](dchan_core::Node::addr).
@@ -120,6 +123,59 @@ impl Node {
             http: None,
             core,
         }
+    }
+
+    /// Opens the sending end of a channel. Configure the returned [`OpenSender`], then await it.
+    ///
+    /// See [`dchan_core::Node::sender`] for the details.
+    pub fn sender<T: Serialize + Send + 'static>(&self, name: &str) -> OpenSender<T> {
+        self.core.sender(name)
+    }
+
+    /// Opens a receiving end of a channel. Configure the returned [`OpenReceiver`], then await it.
+    ///
+    /// See [`dchan_core::Node::receiver`] for the details.
+    pub fn receiver<T: DeserializeOwned + Send + 'static>(&self, name: &str) -> OpenReceiver<T> {
+        self.core.receiver(name)
+    }
+
+    /// Opens a worker, which takes the jobs of a queue or a channel, and reports how each has ended. Configure the
+    /// returned [`OpenWorker`], then await it or run a handler with it.
+    ///
+    /// See [`dchan_core::Node::worker`] for the details.
+    pub fn worker<T: DeserializeOwned + Send + 'static>(&self, name: &str) -> OpenWorker<T> {
+        self.core.worker(name)
+    }
+
+    /// Opens a server, which answers the calls of a service with `handler`. Configure the returned [`OpenServer`], then
+    /// await it.
+    ///
+    /// See [`dchan_core::Node::serve`] for the details.
+    pub fn serve<Req, F, Fut>(&self, name: &str, handler: F) -> OpenServer<Req, F>
+    where
+        Req: DeserializeOwned + Send + 'static,
+        F: Fn(Req) -> Fut + Send + Sync + 'static,
+        Fut: Future<Output: Serialize + Send + 'static> + Send + 'static,
+    {
+        self.core.serve(name, handler)
+    }
+
+    /// Opens a client, which calls the servers of a service. Configure the returned [`OpenClient`], then await it.
+    ///
+    /// See [`dchan_core::Node::client`] for the details.
+    pub fn client<Req, Resp>(&self, name: &str) -> OpenClient<Req, Resp>
+    where
+        Req: Serialize + Send + 'static,
+        Resp: DeserializeOwned + Send + 'static,
+    {
+        self.core.client(name)
+    }
+
+    /// Opens a name of subjects, to publish and subscribe within it. Configure the returned [`OpenSubjects`], then await it.
+    ///
+    /// See [`dchan_core::Node::subjects`] for the details.
+    pub fn subjects<T>(&self, name: &str) -> OpenSubjects<T> {
+        self.core.subjects(name)
     }
 
     /// Attaches the HTTP server, which reports on this node from now on.
@@ -475,7 +531,8 @@ impl Node {
     /// senders and receivers return errors from then on. The node also waits until its queues have fsynced their files,
     /// so a disk that hangs can delay it beyond that time.
     ///
-    /// See [`dchan_core::Node::shutdown`] for how running jobs and handlers are treated.
+    /// See [`dchan_core::Node::shutdown`] for how running jobs and handlers are treated. HTTP requests that have begun get
+    /// the same time, and later ones are answered with 503.
     ///
     /// # Errors
     ///
@@ -506,6 +563,15 @@ impl Node {
     /// stay there.
     fn shutdown_in(self, time: Option<Duration>) -> Erased<'static, Result<(), ShutdownError>> {
         Erased::new(async move {
+            #[cfg(feature = "http")]
+            let requests = self.http.as_ref().map(crate::http::Server::drain);
+            let requests = Box::pin(async move {
+                #[cfg(feature = "http")]
+                if let Some(requests) = requests {
+                    requests.await;
+                }
+            });
+
             #[cfg(feature = "queue")]
             let result = {
                 // The local queues stop delivering jobs. The final calls are last exchanges with other nodes, which
@@ -513,7 +579,7 @@ impl Node {
                 self.local_queues.stop();
                 let final_calls =
                     vec![self.announcer.final_calls(), self.replicated.begin_shutdown()];
-                let result = QueueHost(&self.core).shutdown(time, final_calls).await;
+                let result = QueueHost(&self.core).shutdown(time, requests, final_calls).await;
 
                 // A local queue that is still being opened must be registered before it can be closed.
                 self.local_queues.opened().await;
@@ -523,10 +589,7 @@ impl Node {
                 result
             };
             #[cfg(not(feature = "queue"))]
-            let result = match time {
-                Some(time) => self.core.clone().shutdown_within(time).await,
-                None => self.core.clone().shutdown().await,
-            };
+            let result = QueueHost(&self.core).shutdown(time, requests, Vec::new()).await;
 
             // The server stops last, so that it answers probes during the shutdown.
             #[cfg(feature = "http")]

@@ -13,7 +13,7 @@ use std::{
     time::Duration,
 };
 
-use futures::future::{BoxFuture, join_all};
+use futures::future::{BoxFuture, join, join_all};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::{info, warn};
 
@@ -65,14 +65,15 @@ impl FinalCalls {
 
 impl QueueHost<'_> {
     /// Like [`Node::shutdown_within`], with final calls, which run concurrently. `time` defaults to the timeout of
-    /// [`Node::shutdown`].
+    /// [`Node::shutdown`]. `other_work` is awaited together with the running jobs and handlers.
     pub fn shutdown(
         self,
         time: Option<Duration>,
+        other_work: BoxFuture<'static, ()>,
         final_calls: Vec<FinalCalls>,
     ) -> BoxFuture<'static, Result<(), ShutdownError>> {
         let time = time.unwrap_or(DEFAULT_SHUTDOWN_TIMEOUT);
-        self.0.clone().shutdown_boxed(time, final_calls)
+        self.0.clone().shutdown_boxed(time, other_work, final_calls)
     }
 }
 
@@ -118,7 +119,7 @@ impl Node {
     ///
     /// Dropping the future stops the node abruptly.
     pub async fn shutdown_within(self, time: Duration) -> Result<(), ShutdownError> {
-        self.shutdown_boxed(time, Vec::new()).await
+        self.shutdown_boxed(time, Box::pin(async {}), Vec::new()).await
     }
 
     /// Boxes the future of [`shutdown_within`](Self::shutdown_within), so that it is compiled only in this crate. See
@@ -126,16 +127,19 @@ impl Node {
     fn shutdown_boxed(
         self,
         time: Duration,
+        other_work: BoxFuture<'static, ()>,
         final_calls: Vec<FinalCalls>,
     ) -> BoxFuture<'static, Result<(), ShutdownError>> {
         let runtime = self.inner().shared.runtime.clone();
-        Box::pin(in_runtime(&runtime, Box::pin(self.shutdown_unboxed(time, final_calls))))
+        let shutdown = Box::pin(self.shutdown_unboxed(time, other_work, final_calls));
+        Box::pin(in_runtime(&runtime, shutdown))
     }
 
     /// Implements [`shutdown_within`](Self::shutdown_within). Only [`shutdown_boxed`](Self::shutdown_boxed) calls it.
     async fn shutdown_unboxed(
         self,
         time: Duration,
+        other_work: BoxFuture<'static, ()>,
         final_calls: Vec<FinalCalls>,
     ) -> Result<(), ShutdownError> {
         let inner = self.inner().clone();
@@ -162,7 +166,7 @@ impl Node {
         let given_up_before = inner.calls.given_up.count();
 
         // 1. Workers and servers finish what they have begun. The final calls need channels, which are still open.
-        let _late = timeout_at(deadlines.finish_work, inner.finish_work()).await;
+        let _late = timeout_at(deadlines.finish_work, join(inner.finish_work(), other_work)).await;
         let final_calls = join_all(final_calls.into_iter().map(|calls| calls.run(time)));
         let _late = timeout_at(deadlines.settle, final_calls).await;
 

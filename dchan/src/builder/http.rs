@@ -41,7 +41,7 @@ impl Builder {
     /// | Path | Response |
     /// |---|---|
     /// | `/live`, `/ready` | Status 200 or 503, with the [health](dchan_core::Node::health) as text. A node that is waiting for other nodes at startup is live. |
-    /// | `/ready/replica` | Like `/ready`, but a founder also waits until its replica of the queues has caught up. |
+    /// | `/ready/replica` | Like `/ready`, but a founder also waits until its replica of the queues has caught up, and until it reaches the other running founders without a relay. |
     /// | `/metrics` | The [metrics](dchan_core::Node::metrics) in the Prometheus format, at most one second old. |
     /// | `/` | A page that shows the state of the cluster and can modify its queues. |
     /// | `/queues/…`, `/topics/…`, `/batches/…`, `/channels/…`, `/calls/…`, `/openapi.json` | The API, which needs a [token](Self::http_token). |

@@ -2,7 +2,7 @@
 //!
 //! Two values come with each request. `Access` says what is known of the client: whether it is on this machine, uses
 //! TLS, or has a certificate of the cluster. The `Exchange` stands for the request until its response ends. Its
-//! `try_admit` counts the connection as *busy* for that time, and fails if too many are.
+//! `try_admit` counts the connection as *busy* for that time, and fails if too many are, or during a shutdown.
 
 use std::{convert::Infallible, time::Duration};
 
@@ -36,8 +36,6 @@ pub(super) type Answer = Response<UnsyncBoxBody<Bytes, Infallible>>;
 pub(super) type RequestBody = UnsyncBoxBody<Bytes, BoxError>;
 
 pub(super) const WRONG_METHOD: &str = "expected another method";
-pub(super) const OVERLOADED: &str =
-    "this node has too many open requests: see `--http-connections`";
 const TEXT: &str = "text/plain; charset=utf-8";
 /// The content type of the metrics. Prometheus requires the version of the format in it.
 const METRICS: &str = "text/plain; version=0.0.4";
@@ -83,10 +81,7 @@ impl Site {
         match &*path {
             "/live" | "/ready" => self.probe(&path),
             "/ready/replica" => self.probe_replica().await,
-            "/metrics" => match self.metrics() {
-                Some(metrics) => ok(METRICS, metrics),
-                None => starting(),
-            },
+            "/metrics" => ok(METRICS, self.metrics()),
             _ => text(StatusCode::NOT_FOUND, "expected /live, /ready, /metrics or /"),
         }
     }
@@ -105,6 +100,11 @@ impl Site {
             }
         }
 
+        let is_viewer = matches!(access, Access::Viewer(_));
+        if is_viewer && !route.only_reads() {
+            return forbidden("a viewer's certificate only reads");
+        }
+
         let headers = request.headers();
         if access.lacks_password(headers) {
             return ask_for_password();
@@ -120,15 +120,13 @@ impl Site {
         }
 
         // The page itself is served even if the server is overloaded.
-        if route != Route::Page {
-            let is_admitted = exchange.try_admit();
-            if !is_admitted {
-                return overloaded();
-            }
+        let admission = (route != Route::Page).then(|| exchange.try_admit());
+        if let Some(Err(refusal)) = admission {
+            return retry_later(text(StatusCode::SERVICE_UNAVAILABLE, refusal));
         }
 
         match route {
-            Route::Page => page::page(request.uri().query(), self.api.only.is_none()),
+            Route::Page => page::page(request.uri().query(), self.api.only.is_none() && !is_viewer),
             Route::Snapshot => match self.snapshots() {
                 Some(snapshots) => snapshots.recent().await,
                 None => starting(),
@@ -259,10 +257,6 @@ pub(super) fn text(status: StatusCode, text: impl Into<Bytes>) -> Answer {
 
 pub(super) fn forbidden(refusal: Refusal) -> Answer {
     text(StatusCode::FORBIDDEN, refusal)
-}
-
-fn overloaded() -> Answer {
-    retry_later(text(StatusCode::SERVICE_UNAVAILABLE, OVERLOADED))
 }
 
 /// Tells the client to repeat its request in a second.

@@ -5,8 +5,16 @@
 //! those, the connection that has been idle or unauthenticated for the longest time is closed.
 //!
 //! Listeners with a subject stay busy for hours, so together they get only three quarters of the limit.
+//!
+//! A shutdown refuses further requests, and waits for those that are admitted. It does not wait for the end of a stream.
 
-use std::{io, sync::Arc};
+use std::{
+    io,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+};
 
 use parking_lot::Mutex;
 use tokio::{
@@ -14,7 +22,13 @@ use tokio::{
     task::{AbortHandle, JoinSet},
     time::Instant,
 };
+use tokio_util::task::{TaskTracker, task_tracker::TaskTrackerToken};
 use tracing::debug;
+
+use super::guard::Refusal;
+
+const OVERLOADED: Refusal = "this node has too many open requests: see `--http-connections`";
+const STOPPING: Refusal = "this node is being shut down";
 
 /// The default limit, unless the process may open too few files for it.
 const DEFAULT_LIMIT: usize = 4096;
@@ -34,12 +48,17 @@ pub(super) struct Connections {
     permits: Arc<Semaphore>,
     /// Each listener with a subject also holds one of these.
     subscriber_permits: Arc<Semaphore>,
+    /// The admitted requests that have no response yet. It is closed when the node begins to shut down.
+    pub(super) requests: TaskTracker,
 }
 
 /// What the server knows of one connection.
 pub(super) struct Connection {
     permits: Arc<Semaphore>,
     subscriber_permits: Arc<Semaphore>,
+    requests: TaskTracker,
+    /// Whether any of its requests has passed the access checks.
+    is_trusted: AtomicBool,
     state: Mutex<State>,
 }
 
@@ -66,6 +85,7 @@ impl Connections {
             spare,
             permits: Arc::new(Semaphore::new(limit)),
             subscriber_permits: Arc::new(Semaphore::new(limit * 3 / 4)),
+            requests: TaskTracker::new(),
         }
     }
 
@@ -83,6 +103,8 @@ impl Connections {
         let connection = Arc::new(Connection {
             permits: self.permits.clone(),
             subscriber_permits: self.subscriber_permits.clone(),
+            requests: self.requests.clone(),
+            is_trusted: AtomicBool::new(false),
             state,
         });
         let serving = serve(connection.clone());
@@ -131,6 +153,15 @@ impl Connections {
 }
 
 impl Connection {
+    pub(super) fn is_trusted(&self) -> bool {
+        self.is_trusted.load(Relaxed)
+    }
+
+    /// Returns whether the node is shutting down.
+    pub(super) fn is_draining(&self) -> bool {
+        self.requests.is_closed()
+    }
+
     /// Returns `None` if the connection is busy.
     fn idle_since(&self) -> Option<Instant> {
         match *self.state.lock() {
@@ -141,13 +172,20 @@ impl Connection {
 }
 
 impl Exchange {
-    /// Makes the connection busy. Returns `false` if too many connections are busy already.
-    pub(super) fn try_admit(&self) -> bool {
-        let Ok(permit) = self.0.permits.clone().try_acquire_owned() else {
-            return false;
-        };
+    /// Makes the connection busy, for a request that has passed the access checks. A shutdown waits until the token is
+    /// dropped.
+    pub(super) fn try_admit(&self) -> Result<TaskTrackerToken, Refusal> {
+        self.0.is_trusted.store(true, Relaxed);
+
+        // The token comes first, so a shutdown that begins now either waits for the request or refuses it.
+        let token = self.0.requests.token();
+        if self.0.is_draining() {
+            return Err(STOPPING);
+        }
+
+        let permit = self.0.permits.clone().try_acquire_owned().map_err(|_| OVERLOADED)?;
         *self.0.state.lock() = State::Busy { _permit: permit };
-        true
+        Ok(token)
     }
 
     /// Counts the request as a listener with a subject, until the permit is dropped. Returns `None` if there are too many.

@@ -20,6 +20,8 @@ use dchan_core::{
 use futures::stream;
 use hyper::{
     body::{Body, Frame, SizeHint},
+    header::{CONNECTION, HeaderValue},
+    rt::{Sleep, Timer},
     server::conn::http1,
     service::service_fn,
 };
@@ -51,6 +53,9 @@ use crate::{StartError, overview::Overview};
 const LINGER: Duration = Duration::from_secs(5);
 /// How long a client may take for a TLS handshake, for the head of a request, and until it sends the next one.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a client that has been let in may take until its next request. Load balancers keep an idle connection for a
+/// minute, and fail a request that they send while it closes.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(75);
 /// The longest head of a request in bytes. Browsers send the cookies of all servers on the machine.
 const MAX_HEAD_SIZE: usize = 32 << 10;
 /// How many bytes the operating system keeps for a client that does not read. By default it would keep megabytes.
@@ -74,6 +79,8 @@ pub(crate) struct Server {
     site: Arc<Site>,
     stop: CancellationToken,
     tasks: TaskTracker,
+    /// The admitted requests that have no response yet.
+    requests: TaskTracker,
 }
 
 impl Server {
@@ -103,12 +110,14 @@ impl Server {
             warn!(%addr, "the HTTP server has only probes and metrics: pushes need a token");
         }
 
+        let connections = Connections::new(connections);
+        let requests = connections.requests.clone();
         let stop = CancellationToken::new();
         let tasks = TaskTracker::new();
-        tasks.spawn(run(listener, site.clone(), Connections::new(connections), stop.clone()));
+        tasks.spawn(run(listener, site.clone(), connections, stop.clone()));
         // Only a closed tracker can be waited for. It still takes the task of `attach`.
         tasks.close();
-        Ok(Self { addr, site, stop, tasks })
+        Ok(Self { addr, site, stop, tasks, requests })
     }
 
     /// Returns the bound address.
@@ -134,6 +143,13 @@ impl Server {
     /// Returns a guard that stops the server when it is dropped, unless it was disarmed.
     pub(crate) fn stop_if_dropped(&self) -> DropGuard {
         self.stop.clone().drop_guard()
+    }
+
+    /// Refuses further requests, except for probes and metrics. The future completes once the others have their responses.
+    pub(crate) fn drain(&self) -> impl Future<Output = ()> + use<> {
+        let requests = self.requests.clone();
+        requests.close();
+        async move { requests.wait().await }
     }
 
     /// Closes all connections, and waits until all tasks have ended.
@@ -235,12 +251,16 @@ async fn answer_requests(
 ) -> io::Result<()> {
     let service = service_fn(async |request| {
         let exchange = Exchange(connection.clone());
-        let answer = site.answer(request, &access, &exchange).await;
+        let mut answer = site.answer(request, &access, &exchange).await;
+        if connection.is_draining() {
+            // A client cannot tell what has become of a request that it sends while the connection closes.
+            answer.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+        }
         Ok::<_, Infallible>(answer.map(|body| ExchangeBody { body, _exchange: exchange }))
     });
 
     let mut http = http1::Builder::new();
-    http.timer(TokioTimer::new())
+    http.timer(HeadTimer(connection.clone()))
         .header_read_timeout(HEAD_TIMEOUT)
         .max_buf_size(MAX_HEAD_SIZE);
     http.serve_connection(TokioIo::new(&mut socket), service)
@@ -250,6 +270,27 @@ async fn answer_requests(
     // Discard what the client is still sending, so that it gets to read the last response.
     timeout(LINGER, tokio::io::copy(&mut socket, &mut tokio::io::sink())).await??;
     Ok(())
+}
+
+/// Times the wait for the head of a request. hyper has one timeout for that, so this extends it to [`IDLE_TIMEOUT`] once
+/// the client has been let in.
+struct HeadTimer(Arc<Connection>);
+
+impl Timer for HeadTimer {
+    fn sleep(&self, duration: Duration) -> Pin<Box<dyn Sleep>> {
+        self.sleep_until(self.now() + duration)
+    }
+
+    fn sleep_until(&self, mut deadline: std::time::Instant) -> Pin<Box<dyn Sleep>> {
+        if self.0.is_trusted() {
+            deadline += IDLE_TIMEOUT - HEAD_TIMEOUT;
+        }
+        TokioTimer::new().sleep_until(deadline)
+    }
+
+    fn now(&self) -> std::time::Instant {
+        TokioTimer::new().now()
+    }
 }
 
 /// The body of a response. It owns the exchange, so that the connection counts as busy until the body is sent.
@@ -326,6 +367,24 @@ mod tests {
             assert_eq!(answer.starts_with("HTTP/1.1 200 OK"), is_answered, "{answer}");
         }
         assert!(start.elapsed() < 4 * HEAD_TIMEOUT);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_client_that_was_let_in_may_be_idle_for_longer_than_a_load_balancer() {
+        for (host, seconds) in [("localhost", 75), ("other.example", 10)] {
+            let start = Instant::now();
+            ask(&format!("GET /snapshot HTTP/1.1\r\nhost: {host}\r\n\r\n")).await;
+            assert_eq!(start.elapsed().as_secs(), seconds, "{host}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_body_without_a_length_is_refused_when_it_passes_the_limit() {
+        // The body has no end, so a server that waited for one would answer with 408.
+        let head = "POST /act HTTP/1.1\r\nhost: localhost\r\ncontent-type: application/json";
+        let chunks = format!("400\r\n{}\r\n", "x".repeat(0x400)).repeat(129);
+        let answer = ask(&format!("{head}\r\ntransfer-encoding: chunked\r\n\r\n{chunks}")).await;
+        assert!(answer.starts_with("HTTP/1.1 413"), "{answer}");
     }
 
     #[tokio::test(start_paused = true)]

@@ -4,6 +4,7 @@ use std::{net::SocketAddr, sync::OnceLock, time::Duration};
 
 use bytes::Bytes;
 use dchan_core::{Node, NotReady, tls::Tls};
+use dchan_report::internal::CommandReport;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -13,6 +14,17 @@ use crate::overview::Overview;
 /// How long the text with the metrics is cached. Many clients that ask and do not read then share a few texts, and cost
 /// the node little time.
 const MAX_METRICS_AGE: Duration = Duration::from_secs(1);
+
+/// The metrics of a node that is starting. It may wait for a quorum for ever, which must raise the same alert as the loss
+/// of one.
+const METRICS_WHILE_STARTING: &str = "\
+# HELP dchan_ready 1 if the node is a member of its cluster, otherwise 0. For readiness probes.
+# TYPE dchan_ready gauge
+dchan_ready 0
+# HELP dchan_quorum 1 if a leader with a quorum is responding, otherwise 0.
+# TYPE dchan_quorum gauge
+dchan_quorum 0
+";
 
 /// All that the server needs to answer a request. The routes are in `answers`.
 #[derive(Debug)]
@@ -102,6 +114,13 @@ impl Site {
         };
 
         let health = node.health();
+        if health.ready
+            && let Some(command) = CommandReport::current()
+        {
+            let description = format!("not ready: {}", command.why_not_ready());
+            return ProbedHealth { is_live: true, is_ready: false, description };
+        }
+
         ProbedHealth {
             is_live: health.live,
             is_ready: health.ready,
@@ -109,20 +128,22 @@ impl Site {
         }
     }
 
-    /// The metrics for Prometheus, at most [`MAX_METRICS_AGE`] old. `None` while the node is starting.
-    pub(super) fn metrics(&self) -> Option<Bytes> {
-        let AttachedNode { node, .. } = self.attached.get()?;
+    /// The metrics for Prometheus, at most [`MAX_METRICS_AGE`] old.
+    pub(super) fn metrics(&self) -> Bytes {
+        let Some(AttachedNode { node, .. }) = self.attached.get() else {
+            return METRICS_WHILE_STARTING.into();
+        };
 
         let mut cached = self.metrics.lock();
         if let Some((made, text)) = &*cached
             && made.elapsed() < MAX_METRICS_AGE
         {
-            return Some(text.clone());
+            return text.clone();
         }
 
         let text = Bytes::from(node.metrics().to_prometheus());
         *cached = Some((Instant::now(), text.clone()));
-        Some(text)
+        text
     }
 
     /// Returns the snapshots for the page, or `None` while the node is starting.

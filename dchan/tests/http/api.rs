@@ -2,7 +2,7 @@
 
 use std::{
     collections::BTreeSet,
-    io::{BufRead, Write},
+    io::{BufRead, BufReader, Write},
     net::{IpAddr, SocketAddr, TcpStream},
     sync::Arc,
     time::{Duration, SystemTime},
@@ -224,6 +224,95 @@ async fn a_job_is_not_called_unknown_while_its_founder_is_shut_down() {
         let request = format!("{method} /queues/q/jobs/{}", pushed["id"].as_str().unwrap());
         assert_refused(served.json(&request, ""), 503, "");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_shutdown_finishes_the_requests_that_have_begun_and_refuses_later_ones() {
+    let founder = Served::start().await;
+    let at = founder.node.addr();
+    let served =
+        Served::with(|it| it.founders([at]).join().http("127.0.0.1:0").http_token(TOKEN)).await;
+
+    let (may_answer, answering) = tokio::sync::watch::channel(false);
+    let has_begun = Arc::new(tokio::sync::Notify::new());
+    let beginning = has_begun.clone();
+    let handler = move |number: u32| {
+        let mut answering = answering.clone();
+        beginning.notify_one();
+        async move {
+            answering.wait_for(|may_answer| *may_answer).await.unwrap();
+            Ok::<_, String>(number + 1)
+        }
+    };
+    let _server = founder.node.serve("s", handler).await.unwrap();
+    let call = served.begin("POST /calls/s?within=1h", "1".into());
+    soon("the call begins", has_begun.notified()).await;
+
+    // A listener would stay for ever, so the shutdown must not wait for it.
+    let mut listener = send(served.at, "GET /channels/c/events", &[HOST, BEARER], "");
+    assert_eq!(block_in_place(|| read_head(&mut listener)).status, 200);
+
+    // The server asks for the body once it has admitted the push.
+    let mut push = BufReader::new(TcpStream::connect(served.at).unwrap());
+    push.get_ref().set_read_timeout(Some(PATIENCE)).unwrap();
+    let head = [HOST, BEARER, JSON, "expect: 100-continue", "content-length: 1"].join("\r\n");
+    write!(push.get_mut(), "POST /queues/q/jobs HTTP/1.1\r\n{head}\r\n\r\n").unwrap();
+    assert_eq!(block_in_place(|| read_head(&mut push)).status, 100);
+
+    let shutdown = tokio::spawn(served.node.clone().shutdown_within(PATIENCE * 10));
+    until("it is not ready", || served.ask("GET /ready", &[], "").status == 503).await;
+    let late = served.ask("POST /queues/q/jobs", &[BEARER, JSON], "2");
+    assert_eq!(late.header("connection"), Some("close"));
+    assert_refused(parsed(&late), 503, "shut down");
+
+    push.get_mut().write_all(b"1").unwrap();
+    assert_eq!(block_in_place(|| read_head(&mut push)).status, 201);
+    may_answer.send_replace(true);
+    assert_eq!(call.await.unwrap(), (200, json!(2)));
+    soon("it stops", shutdown).await.unwrap().unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_trace_of_a_request_goes_on_in_its_job_event_message_and_call() {
+    const PARENT: &str = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
+
+    let served = Served::start().await;
+    let post = |request: &'static str| {
+        let at = served.at;
+        spawn_blocking(move || {
+            let parent = format!("traceparent: {PARENT}");
+            let headers = [HOST, BEARER, JSON, &parent, "tracestate: a=1", "tracestate: b=2"];
+            ask(at, request, &headers, "1")
+        })
+    };
+
+    served.node.jobs::<u32>("q").subscribe("t").await.unwrap();
+    let mut worker = served.node.worker::<u32>("q").await.unwrap();
+    for (request, expected) in [
+        ("POST /queues/q/jobs", [Some(PARENT), Some("a=1,b=2")]),
+        ("POST /topics/t", [Some(PARENT), Some("a=1,b=2")]),
+        ("POST /queues/q/jobs?header=traceparent=own", [Some("own"), None]),
+    ] {
+        assert_eq!(post(request).await.unwrap().status, 201, "{request}");
+        let job = soon("the job comes", worker.recv()).await.unwrap().unwrap();
+        assert_eq!(["traceparent", "tracestate"].map(|key| job.headers().get(key)), expected);
+        job.done();
+    }
+
+    let mut receiver = served.node.receiver::<u32>("c").await.unwrap();
+    for request in ["POST /channels/c", "POST /channels/c/broadcast"] {
+        let sending = post(request);
+        let message = soon("it comes", receiver.recv_delivery()).await.unwrap().unwrap();
+        assert_eq!(message.headers().get("traceparent"), Some(PARENT), "{request}");
+        assert_eq!(sending.await.unwrap().status, 200, "{request}");
+    }
+
+    let handler = async |_: u32| {
+        let call = dchan::CallContext::current().unwrap();
+        Ok::<_, String>(call.traceparent().map(String::from))
+    };
+    let _server = served.node.serve("s", handler).await.unwrap();
+    assert_eq!(parsed(&post("POST /calls/s").await.unwrap()), (200, json!(PARENT)));
 }
 
 #[tokio::test(flavor = "multi_thread")]

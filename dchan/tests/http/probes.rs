@@ -35,11 +35,21 @@ async fn a_founder_that_waits_for_others_is_live_and_not_ready() {
     assert_eq!(get(http, "/live").status, 200);
     let ready = get(http, "/ready");
     assert_eq!((ready.status, ready.text()), (503, "not ready: it is starting"));
-    assert_eq!([get(http, "/metrics").status, get(http, "/").status], [503, 200]);
+    assert_eq!(get(http, "/").status, 200);
+    let starting = get(http, "/metrics");
+    assert_eq!(starting.status, 200);
+    assert!(starting.text().contains("\ndchan_quorum 0\n"), "{}", starting.text());
 
     let other = builder(second).start().await.unwrap();
     let node = soon("it starts", waiting).await.unwrap().unwrap();
     assert_eq!(get(http, "/ready").status, 200);
+
+    // They are the same series as those of a running node.
+    let running = get(http, "/metrics");
+    for line in starting.text().lines() {
+        let expected = line.strip_suffix(" 0").map_or(line.to_owned(), |name| format!("{name} 1"));
+        assert!(running.text().lines().any(|line| line == expected), "{expected}");
+    }
     other.shutdown().await.unwrap();
     node.shutdown().await.unwrap();
 }

@@ -226,7 +226,10 @@ async fn final_calls_run_concurrently_within_their_shares() {
         let Cluster { a: node, .. } = Cluster::start().await;
         let final_calls = shares.map(|share| FinalCalls { share, calls: pending().boxed() });
         let before = Instant::now();
-        QueueHost(&node).shutdown(Some(100 * SECOND), final_calls.into()).await.unwrap();
+        QueueHost(&node)
+            .shutdown(Some(100 * SECOND), Box::pin(async {}), final_calls.into())
+            .await
+            .unwrap();
         assert_eq!(before.elapsed().as_secs(), seconds);
     }
 }

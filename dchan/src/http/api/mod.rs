@@ -23,11 +23,11 @@ mod topics;
 
 use std::sync::{Arc, OnceLock};
 
-use dchan_core::{Namespace, Node};
+use dchan_core::{Namespace, Node, in_trace_with_state};
 use hyper::{
     HeaderMap, Method, Request, StatusCode,
     body::{Body, Incoming},
-    header::HeaderValue,
+    header::{HeaderName, HeaderValue},
 };
 use percent_encoding::percent_decode_str;
 use serde_json::Value;
@@ -41,9 +41,9 @@ use self::{
 pub(super) use self::{params::Params, problem::Problem};
 use super::{
     Auth, HttpOnly,
-    answers::{Answer, OVERLOADED, event_stream, ok, whole},
+    answers::{Answer, event_stream, ok, whole},
     connections::Exchange,
-    guard::{Access, check_own_origin},
+    guard::{Access, check_own_origin, single_header},
 };
 
 const DESCRIPTION: &str = include_str!("openapi.json");
@@ -114,8 +114,11 @@ impl Api {
         exchange: &Exchange,
     ) -> Answer {
         let warning = unused_part_warning(&request);
-        let mut answer = self
-            .try_answer(request, access, exchange)
+        let parent = traceparent(request.headers());
+        let state = tracestate(request.headers());
+
+        let answering = self.try_answer(request, access, exchange);
+        let mut answer = in_trace_with_state(parent.as_deref(), Some(&state), answering)
             .await
             .unwrap_or_else(Problem::into_answer);
 
@@ -125,13 +128,20 @@ impl Api {
         answer
     }
 
-    /// Returns why this node's replica of the queues could not stand in for another replica. Returns `None` if it could,
-    /// or if the node needs no replica.
+    /// Returns why this founder could not stand in for another one. Returns `None` if it could, or if the node is no founder.
     pub(super) async fn why_replica_lags(&self) -> Option<String> {
-        #[cfg(feature = "queue")]
-        if let Some(backend) = self.backend.get() {
-            return queues::why_replica_lags(backend).await;
+        let backend = self.backend.get()?;
+
+        // The founder that relays between the two may be the next one to stop.
+        if let Some(addr) = dchan_core::internal::indirect_founders(&backend.node).await.first() {
+            return Some(format!(
+                "it has no direct connection to the founder {addr}: a DNS cache may still have an old address"
+            ));
         }
+
+        #[cfg(feature = "queue")]
+        return queues::why_replica_lags(backend).await;
+        #[cfg(not(feature = "queue"))]
         None
     }
 
@@ -157,10 +167,7 @@ impl Api {
         // `try_admit` counts the request against the server's limit of concurrent ones. The checks come first, so that
         // clients without access cannot use up that limit.
         check_access(auth, access, &head.headers)?;
-        let is_admitted = exchange.try_admit();
-        if !is_admitted {
-            return Err(Problem::unavailable(OVERLOADED));
-        }
+        let _admitted = exchange.try_admit().map_err(Problem::unavailable)?;
 
         let target = Target::of(head.uri.path())?;
         let route = target.route;
@@ -275,6 +282,18 @@ impl Api {
             _ => Ok(()),
         }
     }
+}
+
+/// Returns the W3C header `traceparent`, whose trace goes on in what the request pushes, sends or calls.
+fn traceparent(headers: &HeaderMap) -> Option<String> {
+    let parent = single_header(headers, HeaderName::from_static("traceparent"))?;
+    (!parent.is_empty()).then(|| parent.to_owned())
+}
+
+/// Returns the W3C header `tracestate`, which a client may split into several. It is empty if there is none.
+fn tracestate(headers: &HeaderMap) -> String {
+    let parts = headers.get_all("tracestate").iter().filter_map(|part| part.to_str().ok());
+    parts.collect::<Vec<_>>().join(",")
 }
 
 /// Returns a warning if a part of the request has no effect, and is not refused either.
