@@ -5,11 +5,15 @@
 //!
 //! The *capacity* of the memory is the queues' share of the smallest limit that any founder has announced (`Budget`).
 //! That of the disks is what the queues take already, plus what is still free.
+//!
+//! A founder may [retain](crate::view::budget::retained) memory that the queues have freed. It counts only against large
+//! jobs, because all else uses it again.
 
 use std::cmp::Reverse;
 
 use dchan_report::internal::{ByteSize, ShortageReport};
 
+use super::content_pool::{ContentPool, is_small};
 use crate::{
     state::{QueueNumber, State, Usage},
     view::budget::{Budget, memory_to_hand_out},
@@ -56,6 +60,14 @@ enum Kind<'a> {
     Disk,
 }
 
+/// A queue that a report names, with what it takes of the resource, in bytes.
+struct Holder<'a> {
+    name: &'a str,
+    bytes: u64,
+    /// The part of `bytes` that is for the ids of jobs that are over.
+    remembered: u64,
+}
+
 impl Resources {
     pub(super) fn memory<'a>(&'a self, state: &'a State) -> Option<Capacity<'a>> {
         let budget = self.budget.as_ref()?;
@@ -65,7 +77,7 @@ impl Resources {
     /// Returns the memory that the queues take on the leader, or will take when their largest job is handed out.
     pub(super) fn used_memory(&self, state: &State) -> u64 {
         let for_largest = memory_to_hand_out(state.jobs().largest_len());
-        stored_memory(state) + self.contents.max(for_largest)
+        state.stored_memory() + self.contents.max(for_largest)
     }
 
     pub(super) fn disk<'a>(&self, state: &'a State) -> Option<Capacity<'a>> {
@@ -91,20 +103,27 @@ impl<'a> Capacity<'a> {
         self.admits_with(queue, 0)
     }
 
-    /// Returns why the memory that the stored jobs leave would not do to hand out a job of this size.
+    /// Returns why the memory that is left would not do to hand out a job of this size.
     pub(super) fn why_too_large(&self, size: u64) -> Option<String> {
+        let Kind::Memory(budget) = self.kind else {
+            return None;
+        };
         let needed = memory_to_hand_out(size);
         if needed == 0 || size <= self.state.jobs().largest_len() {
             return None;
         }
 
-        (stored_memory(self.state).saturating_add(needed) > self.size).then(|| {
-            format!(
-                "a job of {} needs twice its size to be handed out, but {}",
-                ByteSize(size),
-                self.explain()
-            )
-        })
+        let cause = if self.state.stored_memory().saturating_add(needed) > self.size {
+            self.explain()
+        } else if budget.retained.saturating_add(needed) > self.size {
+            explain_retained(budget)
+        } else {
+            return None;
+        };
+        Some(format!(
+            "a job of {} needs twice its size to be handed out, but {cause}",
+            ByteSize(size)
+        ))
     }
 
     /// Returns whether a queue may get an event that goes to so many `subscribers`. If they hold more together than one
@@ -216,7 +235,7 @@ impl<'a> Capacity<'a> {
             is_refusing: self.is_refusing(),
             usage: self.describe(),
             remedy: self.remedy().into(),
-            queues: self.largest().into_iter().map(|(name, _)| name.into()).collect(),
+            queues: self.largest().into_iter().map(|holder| holder.name.into()).collect(),
         })
     }
 
@@ -233,11 +252,7 @@ impl<'a> Capacity<'a> {
             ),
         };
 
-        let largest: Vec<_> = self
-            .largest()
-            .into_iter()
-            .map(|(name, bytes)| format!("{name:?} holds {bytes}"))
-            .collect();
+        let largest: Vec<_> = self.largest().iter().map(Holder::describe).collect();
         if !largest.is_empty() {
             text += &format!(" ({})", largest.join(", "));
         }
@@ -266,6 +281,11 @@ impl<'a> Capacity<'a> {
                 "Each queue takes memory even if it is empty. Delete those that you do not need, or give the founders more \
                  memory (--max-memory)."
             }
+            Kind::Memory(_) if self.largest().first().is_some_and(Holder::mostly_remembers) => {
+                "Workers free no remembered id: each stays until its time is over, which is a day for an `Idempotency-Key` \
+                 by default. Let the producers remember for minutes (`remember`), or give the founders more memory \
+                 (--max-memory)."
+            }
             Kind::Memory(_) => {
                 "Run workers for the largest queue, discard the jobs that you do not need, or give the founders more \
                  memory (--max-memory)."
@@ -278,25 +298,64 @@ impl<'a> Capacity<'a> {
     }
 
     /// Returns the queues that hold the most, the largest first. It leaves out those with less than a hundredth.
-    fn largest(&self) -> Vec<(&'a str, ByteSize)> {
+    fn largest(&self) -> Vec<Holder<'a>> {
         let mut all = Vec::new();
         for number in self.state.queues_after(None) {
             let bytes = self.used_by(number);
             if bytes > self.used / 100
                 && let Some(queue) = self.state.queue(number)
             {
-                all.push((queue.name.as_str(), ByteSize(bytes)));
+                let remembered = self.kind.of(Usage::memory(self.state.remembered_memory(number)));
+                all.push(Holder { name: queue.name.as_str(), bytes, remembered });
             }
         }
 
-        all.sort_by_key(|(_, bytes)| Reverse(bytes.0));
+        all.sort_by_key(|holder| Reverse(holder.bytes));
         all.truncate(MAX_NAMED_QUEUES);
         all
     }
 }
 
-fn stored_memory(state: &State) -> u64 {
-    state.total_usage().memory + state.queue_overhead()
+impl Holder<'_> {
+    fn mostly_remembers(&self) -> bool {
+        self.remembered > self.bytes / 2
+    }
+
+    fn describe(&self) -> String {
+        let mut text = format!("{:?} holds {}", self.name, ByteSize(self.bytes));
+        if self.mostly_remembers() {
+            text += &format!(
+                " with {} for the remembered ids and idempotency keys of finished jobs",
+                ByteSize(self.remembered)
+            );
+        }
+        text
+    }
+}
+
+/// Returns the size of the [`ContentPool`] for a queue whose usual job has `job_len` bytes.
+pub(super) fn pool_size(budget: Option<&Budget>, state: &State, job_len: u64) -> u64 {
+    let Some(budget) = budget else {
+        return ContentPool::size(u64::MAX, 0);
+    };
+
+    let taken = if is_small(job_len) {
+        // What these jobs take may be retained, and would then be lacking for the largest job.
+        state.stored_memory() + memory_to_hand_out(state.jobs().largest_len())
+    } else {
+        state.stored_memory().max(budget.retained)
+    };
+    ContentPool::size(budget.capacity(), taken)
+}
+
+/// Says that the memory which a founder retains is in the way of a large job, and what to do.
+fn explain_retained(budget: &Budget) -> String {
+    format!(
+        "the process of a founder holds on to {} of the {} of memory that are for the queues, as allocators do after a \
+         backlog. Restart the founders one at a time, or give them more memory (--max-memory).",
+        ByteSize(budget.retained),
+        ByteSize(budget.capacity())
+    )
 }
 
 impl Kind<'_> {

@@ -15,6 +15,7 @@ use std::{
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+use super::Leader;
 use crate::base::content::PART_LEN;
 
 /// Even full queues leave one in so many parts of their capacity to the pool, because only running jobs can empty them.
@@ -26,12 +27,16 @@ const SMALL_JOB: u64 = 4 << 10;
 const MODEST_DIVISOR: u64 = 8;
 /// The size up to which a share is modest. It has room for such a job.
 const MODEST_SHARE: u64 = 2 * PART_LEN as u64;
+/// From this size on, allocators take a block from the system, and give it back.
+const MAPPED_BLOCK: u64 = 128 << 10;
 
 #[derive(Default)]
 pub(super) struct ContentPool {
     /// The bytes of all shares.
     used: AtomicU64,
     used_by_modest: AtomicU64,
+    /// The bytes of the shares whose jobs [are small](is_small).
+    used_by_small_jobs: AtomicU64,
     /// The feeders that have nothing, in the order in which they are served.
     line: Mutex<VecDeque<Arc<Notify>>>,
 }
@@ -42,7 +47,20 @@ pub(super) struct Share {
     /// Wakes the queue's feeder.
     wake: Arc<Notify>,
     bytes: u64,
+    has_small_jobs: bool,
     is_in_line: bool,
+}
+
+/// Returns whether jobs of this size share the heap with the state, so that they use retained memory and add to it.
+pub(super) fn is_small(job_len: u64) -> bool {
+    job_len < MAPPED_BLOCK
+}
+
+impl Leader {
+    /// Returns the memory of the running jobs that [are small](is_small).
+    pub(crate) fn small_contents(&self) -> u64 {
+        self.contents.used_by_small_jobs.load(Relaxed)
+    }
 }
 
 impl ContentPool {
@@ -71,7 +89,7 @@ impl ContentPool {
 
 impl Share {
     pub(super) fn new(pool: Arc<ContentPool>, wake: Arc<Notify>) -> Self {
-        Self { pool, wake, bytes: 0, is_in_line: false }
+        Self { pool, wake, bytes: 0, has_small_jobs: false, is_in_line: false }
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -80,7 +98,14 @@ impl Share {
 
     /// Returns how many more bytes the queue may take of a pool of this size. `job_len` is the size of its usual job,
     /// and `large_len` that of its next one if that has parts.
-    pub(super) fn room(&self, size: u64, job_len: u64, large_len: Option<u64>) -> u64 {
+    pub(super) fn room(&mut self, size: u64, job_len: u64, large_len: Option<u64>) -> u64 {
+        // The class of a share changes only while it is empty, or for a large job, so that no such job counts as small.
+        if large_len.is_some() {
+            self.set_small_jobs(false);
+        } else if self.is_empty() {
+            self.set_small_jobs(is_small(job_len));
+        }
+
         let used = self.pool.used();
         let used_by_modest = self.pool.used_by_modest.load(Relaxed);
         if large_len.is_some_and(|len| used + len > size) && used > used_by_modest {
@@ -99,9 +124,20 @@ impl Share {
         limit.saturating_sub(self.bytes)
     }
 
+    fn set_small_jobs(&mut self, has_small_jobs: bool) {
+        if self.has_small_jobs && !has_small_jobs {
+            self.pool.used_by_small_jobs.fetch_sub(self.bytes, Relaxed);
+        }
+        self.has_small_jobs = has_small_jobs;
+    }
+
     /// Notes how many bytes the queue has now.
     pub(super) fn set(&mut self, bytes: u64) {
         let before = std::mem::replace(&mut self.bytes, bytes);
+        if self.has_small_jobs {
+            self.pool.used_by_small_jobs.fetch_sub(before, Relaxed);
+            self.pool.used_by_small_jobs.fetch_add(bytes, Relaxed);
+        }
         if before <= MODEST_SHARE {
             self.pool.used_by_modest.fetch_sub(before, Relaxed);
         }

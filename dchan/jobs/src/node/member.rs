@@ -24,7 +24,7 @@ use crate::{
     leader::Leader,
     protocol::{Answer, Request, SERVICES, STATUS, WALL_CLOCK},
     state::State,
-    view::budget::{self, Budget},
+    view::budget::{self, Budget, JOB_WITHIN_BASE, retained},
 };
 
 /// How long a leader that shuts down waits for its last commits, before it looks for a successor.
@@ -59,7 +59,6 @@ impl Member {
         let dir = config.dir.clone();
         let group = Group::start(node, config);
         let (smallest, budget) = watch::channel(None);
-        tokio::spawn(environment::task(budget::follow(node.that_lets_stop(), smallest)));
 
         let member = Arc::new(Self {
             node: node.that_lets_stop(),
@@ -70,6 +69,7 @@ impl Member {
             leader: watch::Sender::default(),
             is_stopping: AtomicBool::new(false),
         });
+        tokio::spawn(environment::task(member.clone().watch_memory(smallest)));
         tokio::spawn(environment::task(member.clone().lead()));
 
         // The node keeps its services, so they must not keep the member alive.
@@ -113,6 +113,22 @@ impl Member {
             let _is_late = timeout(PREPARE_TIMEOUT, leader.prepare_handover()).await;
         }
         self.group.step_down(STEP_DOWN_TIMEOUT).await;
+    }
+
+    /// Follows what the founders announce of their memory, and announces what this node retains, until it closes.
+    async fn watch_memory(self: Arc<Self>, smallest: watch::Sender<Option<Budget>>) {
+        let sample = || {
+            let contents = self.leader().map_or(0, |leader| leader.small_contents());
+            self.group.read(|state| retained::Sample {
+                peak: state.take_peak_memory() + contents,
+                has_large_job: state.jobs().largest_len() > JOB_WITHIN_BASE,
+            })
+        };
+        tokio::select! {
+            biased;
+            () = budget::follow(self.node.clone(), smallest) => {}
+            () = retained::announce(&self.node, &self.budget, sample) => {}
+        }
     }
 
     /// Leads in each term for which this node is elected, until it closes.

@@ -57,7 +57,13 @@ pub(crate) mod usage;
 mod usage_tests;
 mod waits;
 
-use std::{collections::BTreeMap, io, ops::Bound, time::Duration};
+use std::{
+    collections::BTreeMap,
+    io,
+    ops::Bound,
+    sync::atomic::{AtomicU64, Ordering::Relaxed},
+    time::Duration,
+};
 
 use dchan_core::{JobId, Namespace, internal::retry::RetryPolicy};
 use dchan_raft::internal::{Blobs, Frozen, StateMachine};
@@ -135,6 +141,8 @@ pub(crate) struct State {
     bounds: BTreeMap<QueueNumber, u64>,
     subscriptions: Subscriptions,
     batches: Batches,
+    /// See [`take_peak_memory`](Self::take_peak_memory). It is this member's own, and no part of the format.
+    peak_memory: AtomicU64,
 }
 
 /// The limits of a queue.
@@ -208,7 +216,7 @@ impl State {
 
     /// Returns what the jobs, schedules, subscriptions, batches and remembered ids of a queue take.
     pub(crate) fn usage(&self, queue: QueueNumber) -> Usage {
-        let remembered = self.remembered.count(queue) as u64 * usage::REMEMBERED_ID;
+        let remembered = self.remembered_memory(queue);
         self.jobs.usages.of(queue) + self.batches.usages.of(queue) + Usage::memory(remembered)
     }
 
@@ -223,6 +231,22 @@ impl State {
             + self.receipts.all().len() as u64 * usage::RECEIPT
             + self.group_rates.recent().len() as u64 * usage::RECENT_GROUP;
         self.jobs.usages.total() + self.batches.usages.total() + Usage::memory(others)
+    }
+
+    /// Returns the part of a queue's [usage](Self::usage) that is for the remembered ids of jobs that are over.
+    pub(crate) fn remembered_memory(&self, queue: QueueNumber) -> u64 {
+        self.remembered.count(queue) as u64 * usage::REMEMBERED_ID
+    }
+
+    /// Returns the memory that the queues take on the leader, without the contents of running jobs.
+    pub(crate) fn stored_memory(&self) -> u64 {
+        self.total_usage().memory + self.queue_overhead()
+    }
+
+    /// Returns the most [stored memory](Self::stored_memory) since the last call. A member that replays its log may pass a
+    /// whole backlog between two calls.
+    pub(crate) fn take_peak_memory(&self) -> u64 {
+        self.peak_memory.swap(0, Relaxed).max(self.stored_memory())
     }
 
     /// Returns the memory that the leader needs for the queues themselves, besides this state.
@@ -418,6 +442,7 @@ impl StateMachine for State {
         blobs: &mut dyn Blobs,
     ) -> io::Result<Applied> {
         let entry = Entry::decode(command)?;
+        self.peak_memory.fetch_max(self.stored_memory(), Relaxed);
         Ok(apply::apply(self, entry, raft_time(now), blobs))
     }
 

@@ -90,7 +90,7 @@ impl Usages {
 }
 
 impl Usage {
-    pub(super) fn memory(memory: u64) -> Self {
+    pub(crate) fn memory(memory: u64) -> Self {
         Self { memory, disk: 0 }
     }
 

@@ -1,5 +1,6 @@
 //! How much memory the founders may use. Each announces its limit in a tag, and the smallest one holds for the cluster.
 
+pub(crate) mod retained;
 mod system;
 
 use std::collections::BTreeMap;
@@ -44,6 +45,8 @@ pub(crate) struct Budget {
     pub(crate) founder: Addr,
     pub(crate) limit: u64,
     pub(crate) is_set_by_hand: bool,
+    /// The most memory that any founder [retains](retained), in bytes. Only [`follow`] sets it.
+    pub(crate) retained: u64,
 }
 
 impl MaxMemory {
@@ -82,7 +85,8 @@ impl Budget {
         let detected = value.strip_suffix(DETECTED);
         // A founder of release 0.6 announces any limit.
         let limit = detected.unwrap_or(value).parse().ok().filter(|limit| *limit >= MIN_LIMIT)?;
-        Some(Self { founder: founder.clone(), limit, is_set_by_hand: detected.is_none() })
+        let is_set_by_hand = detected.is_none();
+        Some(Self { founder: founder.clone(), limit, is_set_by_hand, retained: 0 })
     }
 
     /// Returns the item for [`ABSENT_MEMORY_TAG`].
@@ -158,7 +162,11 @@ pub(crate) async fn follow(node: Node, smallest: watch::Sender<Option<Budget>>) 
                 known.insert(founder.id, budget);
             }
         }
-        smallest.send_replace(known.values().min_by_key(|budget| budget.limit).cloned());
+
+        // Any founder may come to lead, and must then hand out all jobs that were accepted.
+        let retained = retained::most(&founders, &present);
+        let lowest = known.values().min_by_key(|budget| budget.limit);
+        smallest.send_replace(lowest.map(|budget| Budget { retained, ..budget.clone() }));
 
         let is_founder = founders.iter().any(|founder| founder.id == node.id());
         let absent = known.iter().filter(|(id, _)| is_founder && !present.nodes.contains_key(*id));

@@ -465,3 +465,85 @@ async fn the_memory_to_hand_out_the_largest_job_stays_free() {
     assert_eq!(error.unsent, ["later"]);
     files.push("small".into()).await.unwrap();
 }
+
+/// Returns the most memory that a founder is known to retain.
+fn retained(cluster: &Cluster, at: usize) -> u64 {
+    let view = cluster.node(at).view().borrow().clone();
+    let tags = view.nodes.values().filter_map(|node| node.tags.get("dchan.memory.retained"));
+    tags.map(|bytes| bytes.parse().unwrap()).max().unwrap_or(0)
+}
+
+async fn until_retained(cluster: &Cluster, bytes: u64) {
+    let is_known = || FOUNDERS.iter().all(|at| retained(cluster, *at) > bytes);
+    Wait::at_most(LONG).until("all founders know what is retained", is_known).await;
+}
+
+/// Stands for an application, whose memory hides whether the allocator has returned that of the queues.
+fn application() -> Vec<u8> {
+    std::hint::black_box(vec![1; 16_000_000])
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_large_job_is_refused_while_any_founder_retains_the_memory_of_a_backlog() {
+    // This leaves 10.5 MB for the queues, of which the large job needs about 6.
+    let _application = application();
+    let (cluster, queue) = start().await;
+    limit_memory_to(&cluster, 0, 46_000_000).await;
+    let files = cluster.node(CLIENT).jobs::<String>("files").await.unwrap();
+    let large = "x".repeat(5_000_000);
+
+    for pushed in join_all((0..900).map(|job| heavy(&queue, job).into_future())).await {
+        pushed.unwrap();
+    }
+    until_retained(&cluster, 6_000_000).await;
+    queue.change(QueueChange::DiscardAll(None)).await.unwrap();
+
+    // Until the next checkpoint, a restart would replay the backlog.
+    sleep(LONG).await;
+
+    // Only the last restart helps, because each founder may come to lead.
+    for at in [1, 2, 0] {
+        let error = files.push(large.clone()).await.unwrap_err();
+        assert!(error.to_string().contains("Restart the founders"), "{error}");
+        files.push("small".into()).await.unwrap();
+        cluster.restart(at).await;
+    }
+    limit_memory_to(&cluster, 0, 46_000_000).await;
+    files.push(large).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn small_running_jobs_leave_retained_memory_and_large_ones_do_not() {
+    let _application = application();
+    let (cluster, _) = start().await;
+    limit_memory_to(&cluster, 0, 46_000_000).await;
+    let files = cluster.node(CLIENT).jobs::<String>("files").await.unwrap();
+    let mut worker = cluster.node(WORKER).worker::<String>("files").at_once(40).await.unwrap();
+
+    files.push("x".repeat(5_000_000)).await.unwrap();
+    let large = next(&mut worker).await;
+    sleep(SECOND * 3).await;
+    large.done();
+    assert_eq!(retained(&cluster, 0), 0);
+
+    files.push_all(vec!["x".repeat(50_000); 40]).await.unwrap();
+    until_retained(&cluster, 999_999).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn remembered_ids_are_named_before_and_after_they_fill_the_memory() {
+    let (cluster, queue) = start().await;
+    limit_memory(&cluster, 0).await;
+    let remember = async |first: u128, jobs: u32| {
+        queue.push_all(0..jobs).ids(JobId(first)).remember(HOUR).await.unwrap();
+        queue.change(QueueChange::DiscardAll(None)).await.unwrap();
+    };
+
+    remember(10_000, 3500).await;
+    let trouble = shown(&cluster, "memory-low").await;
+    assert!(trouble.why.contains("remembered ids and idempotency keys"), "{trouble:?}");
+    assert!(trouble.todo.contains("remember for minutes"), "{trouble:?}");
+
+    let (_, reason) = fill(&queue, 0).await;
+    assert!(reason.contains("remembered ids") && !reason.contains("Run workers"), "{reason}");
+}

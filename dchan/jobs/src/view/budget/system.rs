@@ -1,4 +1,5 @@
-//! Finds out how much memory this process can use before the system kills it, or lets an allocation fail.
+//! Finds out how much memory this process can use before the system kills it, or lets an allocation fail, and how much
+//! it has.
 
 use std::{fs, path::Path};
 
@@ -6,6 +7,12 @@ use std::{fs, path::Path};
 pub(super) fn memory_limit() -> Option<u64> {
     let limit = limit_under(Path::new("/")).unwrap_or_else(machine_memory);
     (limit > 0).then_some(limit)
+}
+
+/// Returns the memory that this process has now, without its mapped files, in bytes. Only Linux tells.
+pub(super) fn resident_memory() -> Option<u64> {
+    let kibibytes = number_after("RssAnon:", Path::new("/proc/self/status"))?;
+    Some(kibibytes * 1024)
 }
 
 /// Returns the memory of the machine in bytes, without `/proc`.
