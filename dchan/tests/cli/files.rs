@@ -119,7 +119,7 @@ fn lines_of_all_sizes_arrive_and_one_that_is_too_large_is_named() {
     let mut send = cluster.send(&from);
     send.ends_with(1);
     send.has_ledger(6, 6, 1);
-    let named = format!("line 5 has {} bytes: expected at most {LIMIT}", LIMIT + 1);
+    let named = format!("line 5 is too long: expected at most {LIMIT} bytes");
     assert!(send.stderr().contains(&named), "{}", send.stderr());
     let kept = lines.iter().filter(|line| line.len() <= LIMIT);
     let expected: Vec<u8> = kept.flat_map(|line| line.iter().chain(b"\n")).copied().collect();

@@ -120,6 +120,24 @@ fn a_list_from_windows_causes_one_warning_unless_it_is_read_as_text() {
 }
 
 #[test]
+fn an_endless_input_is_refused_when_it_passes_the_limit() {
+    let cluster = Cluster::start();
+    let _keeper = keeper(&cluster);
+    for (args, code) in [
+        ("call it", 2),
+        ("schedule q daily --every 1d", 2),
+        ("send lines --file -", 1),
+        ("push q --file /dev/zero", 1),
+    ] {
+        let args = Vec::from_iter(args.split(' '));
+        let endless = File::open("/dev/zero").unwrap();
+        let mut process = cluster.run(&args, endless.into(), Stdio::null());
+        process.ends_with(code);
+        assert!(process.stderr().contains("is too long"), "{args:?}: {}", process.stderr());
+    }
+}
+
+#[test]
 fn a_tilde_is_the_home_directory_unless_an_earlier_release_has_made_that_path() {
     let cluster = Cluster::start();
     let cwd = tempfile::tempdir().unwrap();

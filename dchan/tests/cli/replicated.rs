@@ -496,7 +496,7 @@ fn an_interrupted_export_says_that_it_is_incomplete() {
 fn a_line_that_is_too_long_for_a_job_is_refused_with_the_limit() {
     let (cluster, _node) = one();
     let ended = run(&cluster, "push q --replicated", &("x".repeat(64 << 20) + "\nshort\n"));
-    let refusal = "line 1 has 67108864 bytes: expected a job of less than 64 MiB";
+    let refusal = "line 1 is too long: expected a job of less than 64 MiB";
     assert!(ended.code == 1 && ended.err.contains(refusal), "{ended:?}");
     assert_eq!(each(&json(&cluster, "jobs --json"), "waiting"), json!([1]));
 }

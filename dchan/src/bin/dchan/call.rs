@@ -88,8 +88,8 @@ async fn read_request(format: Format, stop: &Stop) -> Result<Bytes, Failure> {
 
     match stop.unless_stopped(reading).await? {
         Ok((_, Line::Whole(request))) => Ok(request),
-        Ok((_, Line::TooLong(size))) => {
-            let error = anyhow!("the request has {size} bytes: expected at most {limit}");
+        Ok((_, Line::TooLong)) => {
+            let error = anyhow!("the request is too long: expected at most {limit} bytes");
             Err(Failure::new(Exit::Usage, error))
         }
         Err(error) => Err(Failure::new(Exit::Broken, error)),

@@ -91,8 +91,8 @@ impl PushTarget for Importer {
         Ok(destination.revive(job, previous, placed.drop_guard()).boxed())
     }
 
-    fn describe_excess(size: u64) -> String {
-        describe_excess(size)
+    fn describe_excess() -> String {
+        describe_excess()
     }
 
     fn count(&mut self, imported: Imported) -> Counted {

@@ -80,8 +80,8 @@ impl Source {
         }
     }
 
-    /// Starts a thread that reads the messages, because reading blocks. Of a message with more than `limit` bytes, only
-    /// the length is kept. Calls `count` with the number of messages in each chunk.
+    /// Starts a thread that reads the messages, because reading blocks. A message is reported as soon as it passes
+    /// `limit` bytes. Calls `count` with the number of messages in each chunk.
     pub(crate) fn read(
         self,
         format: Format,
@@ -175,7 +175,7 @@ fn size_of_file(path: &Path) -> Option<u64> {
 }
 
 /// Passes the messages in the lines of `from` to `send`, until there are no more or `send` returns `false`. Lines end with
-/// the byte `end`. Of a message with more than `limit` bytes, only the length is passed.
+/// the byte `end`. A message that passes `limit` bytes is reported at once, and its rest is skipped.
 fn read_lines(
     from: impl Read,
     format: Format,
@@ -232,8 +232,7 @@ fn read_lines(
     Ok(())
 }
 
-/// Reads each file as one message, and passes it to `send`, until that returns `false`. If a file has more than `limit`
-/// bytes, only its length is passed.
+/// Reads each file as one message, and passes it to `send`, until that returns `false`.
 fn read_files(
     files: &[PathBuf],
     format: Format,
@@ -266,18 +265,16 @@ fn read_file(from: impl Read, format: Format, limit: u64) -> io::Result<Line> {
     }
 }
 
-/// Reads everything as one message. Does not keep one that is longer than `limit`.
-fn read_whole(mut from: impl Read, limit: u64) -> io::Result<Line> {
+/// Reads everything as one message. Stops reading once that is longer than `limit`.
+fn read_whole(from: impl Read, limit: u64) -> io::Result<Line> {
     let mut bytes = Vec::new();
     // One byte beyond the limit tells that the message is too long.
-    from.by_ref().take(limit + 1).read_to_end(&mut bytes)?;
-    if bytes.len() as u64 <= limit {
-        return Ok(Line::Whole(Bytes::from(bytes)));
+    from.take(limit + 1).read_to_end(&mut bytes)?;
+    if bytes.len() as u64 > limit {
+        return Ok(Line::TooLong);
     }
 
-    // The rest is read only to tell the user its length.
-    let rest = io::copy(&mut from, &mut io::sink())?;
-    Ok(Line::TooLong(bytes.len() as u64 + rest))
+    Ok(Line::Whole(Bytes::from(bytes)))
 }
 
 /// The most bytes that a message can have.
@@ -290,10 +287,10 @@ pub(crate) fn largest_message() -> u64 {
     limit - u64::from(length_bytes)
 }
 
-/// Says that a line of `size` bytes is too long for a job.
-pub(crate) fn describe_excess(size: u64) -> String {
+/// Says that a line is too long for a job.
+pub(crate) fn describe_excess() -> String {
     let limit = dchan::Config::default().limits.message >> 20;
-    format!("has {size} bytes: expected a job of less than {limit} MiB")
+    format!("is too long: expected a job of less than {limit} MiB")
 }
 
 /// Whether a path stands for stdin or stdout.

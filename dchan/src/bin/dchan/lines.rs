@@ -11,71 +11,67 @@ pub(crate) struct LineSplitter {
     limit: u64,
     /// The beginning of a line whose end has not arrived.
     partial: BytesMut,
-    /// The length so far of an unfinished line that is too long, and otherwise 0. `partial` is empty while this is set.
-    skipped_len: u64,
+    /// Whether the unfinished line was reported as too long. `partial` is empty while this is set.
+    is_skipping: bool,
 }
 
 /// A line without the byte that ends it.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Line {
     Whole(Bytes),
-    /// The line was longer than the limit. Only its length is kept.
-    TooLong(u64),
+    /// The line has passed the limit. This does not wait for its end, which may never come.
+    TooLong,
 }
 
 impl LineSplitter {
     /// Lines end with the byte `end`, and are kept if they have at most `limit` bytes.
     pub(crate) fn new(end: u8, limit: u64) -> Self {
-        Self { end, limit, partial: BytesMut::new(), skipped_len: 0 }
+        Self { end, limit, partial: BytesMut::new(), is_skipping: false }
     }
 
-    /// Adds the lines that end in `chunk` to `lines`.
+    /// Adds the lines that end or pass the limit in `chunk` to `lines`.
     pub(crate) fn push(&mut self, mut chunk: Bytes, lines: &mut Vec<Line>) {
         while let Some(at) = memchr::memchr(self.end, &chunk) {
             let mut line = chunk.split_to(at + 1);
             line.truncate(at);
-            lines.push(self.finish_line(line));
+            self.end_line(line, lines);
         }
-        self.append_partial(&chunk);
+        self.append_partial(&chunk, lines);
     }
 
-    /// Returns the rest of the stream as a line, unless the stream ended with `end`.
-    pub(crate) fn finish(mut self) -> Option<Line> {
-        if !self.has_partial() {
-            return None;
+    /// Returns the rest of the stream as a line, unless the stream ended with `end`, or that line was too long.
+    pub(crate) fn finish(self) -> Option<Line> {
+        (!self.partial.is_empty()).then(|| Line::Whole(self.partial.freeze()))
+    }
+
+    /// Adds a part to the line whose end has not arrived. If the line passes the limit, reports and drops it.
+    fn append_partial(&mut self, part: &[u8], lines: &mut Vec<Line>) {
+        if self.is_skipping {
+            return;
         }
-        Some(self.finish_line(Bytes::new()))
-    }
 
-    /// Returns whether a line has begun whose end has not arrived.
-    fn has_partial(&self) -> bool {
-        self.skipped_len > 0 || !self.partial.is_empty()
-    }
-
-    /// Adds a part to the line whose end has not arrived. If the line is longer than the limit, only its length is
-    /// kept.
-    fn append_partial(&mut self, part: &[u8]) {
-        let len = self.skipped_len + (self.partial.len() + part.len()) as u64;
-        if self.skipped_len > 0 || len > self.limit {
-            self.skipped_len = len;
+        if (self.partial.len() + part.len()) as u64 > self.limit {
+            self.is_skipping = true;
             self.partial = BytesMut::new();
+            lines.push(Line::TooLong);
         } else {
             self.partial.extend_from_slice(part);
         }
     }
 
-    /// Completes a line with its last part. Of a line above the limit, only the length is returned.
-    fn finish_line(&mut self, rest: Bytes) -> Line {
+    /// Completes a line with its last part.
+    fn end_line(&mut self, rest: Bytes, lines: &mut Vec<Line>) {
         // A line that lies within one chunk is not copied.
-        if !self.has_partial() && rest.len() as u64 <= self.limit {
-            return Line::Whole(rest);
+        if !self.is_skipping && self.partial.is_empty() && rest.len() as u64 <= self.limit {
+            lines.push(Line::Whole(rest));
+            return;
         }
 
-        self.append_partial(&rest);
-        match std::mem::take(&mut self.skipped_len) {
-            0 => Line::Whole(self.partial.split().freeze()),
-            len => Line::TooLong(len),
+        self.append_partial(&rest, lines);
+        if !self.is_skipping {
+            lines.push(Line::Whole(self.partial.split().freeze()));
         }
+        self.is_skipping = false;
     }
 }
 
@@ -118,11 +114,11 @@ mod tests {
     }
 
     #[test]
-    fn a_line_that_is_too_long_is_counted_and_the_next_is_whole() {
+    fn a_line_that_is_too_long_is_reported_once_and_the_next_is_whole() {
         for size in 1..16 {
             let found = cut(b"four\n123456789\nfive", size, 4);
-            assert_eq!(found, [whole("four"), Line::TooLong(9), whole("five")]);
-            assert_eq!(cut(b"123456", size, 5), [Line::TooLong(6)]);
+            assert_eq!(found, [whole("four"), Line::TooLong, whole("five")]);
+            assert_eq!(cut(b"123456", size, 5), [Line::TooLong]);
         }
     }
 }

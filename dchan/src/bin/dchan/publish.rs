@@ -78,10 +78,10 @@ impl PushTarget for Publisher {
         Ok(async move { publish.await.map_err(NotPushed::from) }.boxed())
     }
 
-    fn describe_excess(size: u64) -> String {
+    fn describe_excess() -> String {
         // Such a line is not sent, so the leader cannot name its own limit.
         format!(
-            "has {size} bytes: expected at most {MAX_EVENT_LEN}, or the founders' `limits.message` if that is lower"
+            "is too long: expected at most {MAX_EVENT_LEN} bytes, or the founders' `limits.message` if that is lower"
         )
     }
 

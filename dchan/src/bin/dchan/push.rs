@@ -278,8 +278,8 @@ impl PushTarget for Pusher {
         }
     }
 
-    fn describe_excess(size: u64) -> String {
-        describe_excess(size)
+    fn describe_excess() -> String {
+        describe_excess()
     }
 
     fn count(&mut self, outcome: PushOutcome) -> Counted {

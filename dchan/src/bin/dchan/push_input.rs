@@ -11,6 +11,7 @@ use crate::{
     input::{Format, Input, Message, Source, largest_message},
     input_counts::InputCounts,
     job_line,
+    lines::Line,
 };
 
 /// An input that stays unread until it is needed, so that a command that fails to start consumes none of it.
@@ -52,7 +53,13 @@ impl PushInput {
                     let error = anyhow!("{rule}, but {name} is a second one; nothing is added");
                     return Err(Failure::new(Exit::Usage, error));
                 }
+
+                // The push refuses such a message, whose end may never come.
+                let is_too_long = message == Line::TooLong;
                 self.only = Some((number, message));
+                if is_too_long {
+                    return Ok(());
+                }
             }
         }
 

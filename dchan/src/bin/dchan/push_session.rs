@@ -51,8 +51,8 @@ pub(crate) trait PushTarget {
     fn push(&mut self, message: Bytes, id: Option<JobId>)
     -> Result<Pushing<Self::Outcome>, String>;
 
-    /// Says that a message of `size` bytes is too large, in words that follow its name.
-    fn describe_excess(size: u64) -> String;
+    /// Says that a message is too long, in words that follow its name.
+    fn describe_excess() -> String;
 
     /// Takes note of an outcome, and says how its message counts.
     fn count(&mut self, outcome: Self::Outcome) -> Counted;
@@ -263,8 +263,8 @@ impl<T: PushTarget> PushSession<T> {
 
         let message = match line {
             Line::Whole(message) => message,
-            Line::TooLong(size) => {
-                self.leave_out(&T::describe_excess(size));
+            Line::TooLong => {
+                self.leave_out(&T::describe_excess());
                 return None;
             }
         };

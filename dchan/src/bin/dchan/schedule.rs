@@ -127,15 +127,15 @@ async fn read_job(args: &ScheduleArgs) -> Result<Payload, Failure> {
             if job.is_some() {
                 return Err(invalid_job("is followed by another one: a schedule has one job"));
             }
-            job = Some(message);
+            match message {
+                Line::Whole(line) => job = Some(line),
+                Line::TooLong => return Err(invalid_job(&describe_excess())),
+            }
         }
     }
 
     match job {
-        Some(Line::Whole(job)) => {
-            Payload::read(job, args.json, None).map_err(|why| invalid_job(&why))
-        }
-        Some(Line::TooLong(size)) => Err(invalid_job(&describe_excess(size))),
+        Some(job) => Payload::read(job, args.json, None).map_err(|why| invalid_job(&why)),
         None => Err(invalid_job("is missing: expected one line, as from `echo report |`")),
     }
 }

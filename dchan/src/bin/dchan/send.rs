@@ -271,8 +271,10 @@ impl SendSession {
                 self.last_number = number;
                 let bytes = match line {
                     Line::Whole(bytes) => bytes,
-                    Line::TooLong(size) => {
-                        self.report_too_large(size, limit);
+                    Line::TooLong => {
+                        self.report_unsendable(&format!(
+                            "is too long: expected at most {limit} bytes"
+                        ));
                         continue;
                     }
                 };

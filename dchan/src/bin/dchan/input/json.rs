@@ -1,7 +1,7 @@
 //! Finds the JSON values in lines: either one in each line (JSON Lines), or a stream of values that span lines.
 //!
 //! A value is *open* while it has begun in an earlier line, and its end has not arrived. The methods add each message
-//! that they complete to `found`, with the number of its first line. A `Line::TooLong` has only a length, and no text.
+//! that they complete to `found`, with the number of its first line. A value is reported as soon as it passes the limit.
 
 use bytes::Bytes;
 use serde::de::IgnoredAny;
@@ -103,13 +103,13 @@ impl JsonSplitter {
         match (&mut self.open, line) {
             (Some(open), Line::Whole(line)) if can_continue_value(&line) => {
                 open.append(&line, limit);
+                open.report_excess(limit, found);
                 // A line such as `}, {` closes one bracket, but the value goes on.
                 if begins_with_closing_bracket(&line) && !ends_with_opening_bracket(&line) {
                     self.close_value(found);
                 }
             }
-            // The line and the newline before it make the open value too long, too.
-            (Some(open), Line::TooLong(len)) => open.len += 1 + len,
+            (Some(open), Line::TooLong) => open.refuse(found),
             // The open value lacks its end. It is passed on as it is, and this line begins the next message.
             (Some(_), line) => {
                 self.close_value(found);
@@ -131,10 +131,9 @@ impl JsonSplitter {
             Line::Whole(line) if self.open.is_some() => self.continue_value(number, &line, found),
             Line::Whole(line) => self.begin_values(number, line, found),
             // The text of this line is lost, so the start of the next value cannot be found.
-            Line::TooLong(len) => {
-                let mut open = self.open.take().unwrap_or_else(|| OpenValue::new(number));
-                open.len += len;
-                self.break_at(open.into_message(self.limit), found);
+            Line::TooLong => {
+                let first_line = self.open.as_ref().map_or(number, |open| open.first_line);
+                self.break_at((first_line, Line::TooLong), found);
             }
         }
     }
@@ -192,7 +191,7 @@ impl JsonSplitter {
                 self.begin_values(number, rest, found);
             }
             Prefix::Incomplete if is_too_long => {
-                let message = (open.first_line, Line::TooLong(open.len));
+                let message = (open.first_line, Line::TooLong);
                 self.break_at(message, found);
             }
             Prefix::Incomplete => {}
@@ -200,9 +199,11 @@ impl JsonSplitter {
         }
     }
 
-    /// Passes the open value on as a message, whether or not it is complete.
+    /// Passes the open value on as a message, whether or not it is complete, unless it was refused already.
     fn close_value(&mut self, found: &mut Vec<Message>) {
-        if let Some(open) = self.open.take() {
+        if let Some(open) = self.open.take()
+            && !open.is_refused
+        {
             found.push(open.into_message(self.limit));
         }
     }
@@ -247,11 +248,13 @@ struct OpenValue {
     len: u64,
     /// How many brackets are open.
     depth: u64,
+    /// Whether the value was reported as too long, so that its further lines are only skipped.
+    is_refused: bool,
 }
 
 impl OpenValue {
     fn new(first_line: u64) -> Self {
-        Self { first_line, lines: 0, text: Vec::new(), len: 0, depth: 0 }
+        Self { first_line, lines: 0, text: Vec::new(), len: 0, depth: 0, is_refused: false }
     }
 
     fn append(&mut self, line: &[u8], limit: u64) {
@@ -261,6 +264,21 @@ impl OpenValue {
         if self.len <= limit {
             self.text.extend_from_slice(newline);
             self.text.extend_from_slice(line);
+        }
+    }
+
+    /// Refuses the value if it has passed the limit.
+    fn report_excess(&mut self, limit: u64, found: &mut Vec<Message>) {
+        if self.len > limit {
+            self.refuse(found);
+        }
+    }
+
+    /// Reports the value as too long, but only once.
+    fn refuse(&mut self, found: &mut Vec<Message>) {
+        if !self.is_refused {
+            self.is_refused = true;
+            found.push((self.first_line, Line::TooLong));
         }
     }
 
@@ -285,7 +303,7 @@ impl OpenValue {
 
     fn into_message(self, limit: u64) -> Message {
         let line = if self.len > limit {
-            Line::TooLong(self.len)
+            Line::TooLong
         } else {
             Line::Whole(self.text.into())
         };

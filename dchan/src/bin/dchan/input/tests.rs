@@ -31,7 +31,7 @@ fn shown(from: impl Read, format: Format, end: u8, limit: u64) -> (Vec<String>, 
         true
     });
     let show = |(number, line): Message| match line {
-        Line::TooLong(_) => format!("{number} too long"),
+        Line::TooLong => format!("{number} too long"),
         Line::Whole(text) if format == Format::Json => match Json::read(&text) {
             Ok(value) => format!("{number} {}", serde_json::to_string(&value).unwrap()),
             Err(_) => format!("{number} !"),
@@ -148,6 +148,21 @@ fn a_message_does_not_wait_for_the_next_one() {
 }
 
 #[test]
+fn a_message_is_refused_when_it_passes_the_limit_and_not_at_its_end() {
+    let so_far = |input: &str, format| shown(input.as_bytes().chain(Silent), format, b'\n', 1000).0;
+    let long = "1".repeat(1001);
+    for format in [Format::Bytes, Format::Text, Format::Json] {
+        assert_eq!(so_far(&format!("0\n{long}"), format), ["1 0", "2 too long"]);
+    }
+
+    for items in [&long, &"  1,\n".repeat(300)] {
+        assert_eq!(so_far(&format!("[\n{items}"), Format::Json), ["1 too long"]);
+        assert_eq!(so_far(&format!("0\n[\n{items}"), Format::Json), ["1 0", "2 too long"]);
+        assert_eq!(so_far(&format!("[\n0]\n[\n{items}"), Format::Json), ["1 [0]", "3 too long"]);
+    }
+}
+
+#[test]
 fn json_and_text_are_the_same_in_each_encoding() {
     // The bytes of `Ċ` in UTF-16 include a newline.
     for input in encodings("{\"a\": \"äĊ🦀\"}\r\n\r\n\u{feff}2\r\n") {
@@ -206,7 +221,7 @@ fn a_file_is_one_message_up_to_the_limit() {
     let bytes: Vec<u8> = (0..=255).collect();
     let read = |limit| read_whole(&*bytes, limit).unwrap();
     assert_eq!(read(256), Line::Whole(Bytes::from(bytes.clone())));
-    assert_eq!(read(255), Line::TooLong(256));
-    assert_eq!(read(3), Line::TooLong(256));
+    assert_eq!(read(255), Line::TooLong);
+    assert_eq!(read_whole(bytes.as_slice().chain(Silent), 3).unwrap(), Line::TooLong);
     assert_eq!(read_whole(io::empty(), 3).unwrap(), Line::Whole(Bytes::new()));
 }
