@@ -6,6 +6,7 @@
 
 mod batch_row;
 mod bytes;
+mod command;
 mod copies;
 mod dispatch;
 #[doc(hidden)]

@@ -6,7 +6,9 @@ use dchan_core::{
     CallError, Namespace, Node, NodeId, OpenError,
     internal::{detours, environment, metrics_of_used_peers, outages, refused_copies, slow_relays},
 };
-use dchan_report::internal::{CopyReport, PositionalReport, Report, SeenQueue, StallReport};
+use dchan_report::internal::{
+    CommandReport, CopyReport, PositionalReport, Report, SeenQueue, StallReport,
+};
 use futures::future::join;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -126,6 +128,7 @@ impl Reporter {
             is_set_aside_unknown: set_aside.is_none(),
             #[cfg(feature = "queue")]
             set_aside: set_aside.unwrap_or_default(),
+            command: CommandReport::current(),
             founders_down,
             certificates,
             losses,

@@ -8,8 +8,9 @@ use serde_json::json;
 
 use crate::cli::{
     calls::{call, serve, serve_script_once},
-    process::{Cluster, Process, until},
+    process::{Cluster, Process, free_addresses, until},
     replicated::{each, json, ok, one, run, work},
+    web::get,
 };
 
 const ID: &str = "00000000000000000000000000000007";
@@ -119,6 +120,126 @@ fn an_exit_fails_only_the_jobs_that_were_read_and_not_answered() {
     let said = worker.stderr();
     assert!(said.contains("sh ended with exit status 3:\nit has started\noh no"), "{said}");
     assert_eq!(said.matches("it is started again").count(), 2);
+}
+
+/// Starts `dchan work` or `dchan serve` with a script, and returns it with the address of its probes.
+fn deploy(cluster: &Cluster, args: [&str; 2], script: &str) -> (Process, String) {
+    let http = free_addresses::<1>().remove(0);
+    let mut program = cluster.program();
+    program.args(args).args(["--keep-running", "--http", &http]);
+    program.args(["--listen", "127.0.0.1:0", "--peers", &cluster.founder]);
+    program.args(["--", "sh", "-c", &format!("{PRELUDE}{script}")]);
+    program.current_dir(cluster.dir.path());
+
+    let process = cluster.spawn_with(&mut program, Stdio::null(), Stdio::null());
+    until("it has joined", || process.stderr().contains("answers over HTTP"));
+    (process, http)
+}
+
+fn readiness(http: &str) -> String {
+    get(http, "/ready").last().unwrap()
+}
+
+/// Returns the problem of a command that cannot start, if `dchan top` shows one.
+fn command_problem(cluster: &Cluster) -> Option<serde_json::Value> {
+    let top = json(cluster, "top --json");
+    let mut troubles = top["troubles"].as_array().unwrap().iter();
+    troubles.find(|trouble| trouble["kind"] == "command-fails").cloned()
+}
+
+/// Fails as an import does, until the file `mended` exists.
+const BROKEN_IMPORT: &str = "[ -e mended ] || { echo no module named mail >&2; exit 1; }";
+
+#[test]
+fn a_command_that_never_starts_is_not_ready_gets_no_jobs_and_is_a_problem_until_it_is_mended() {
+    let (cluster, _node) = one();
+    ok(&cluster, "push q --replicated", "a\nb\n");
+    let script = format!("{BROKEN_IMPORT}; while next; do say done; done");
+    let (broken, http) = deploy(&cluster, ["work", "q"], &script);
+
+    until("it has been started again and again", || {
+        assert!(readiness(&http).starts_with("not ready: its command"));
+        starts(&broken) >= 5
+    });
+    assert_eq!(get(&http, "/live").next().unwrap(), "HTTP/1.1 200 OK");
+    assert!(broken.stderr().contains("sh ended with exit status 1"), "{}", broken.stderr());
+    assert!(!broken.stderr().contains(" ready "), "{}", broken.stderr());
+    assert_eq!(each(&json(&cluster, "jobs --json"), "waiting"), json!([2]));
+
+    let problem = until("it is a problem", || command_problem(&cluster));
+    assert!(problem["why"].as_str().unwrap().contains("no module named mail"), "{problem}");
+    assert_eq!(problem["includes"], json!(["no-workers"]));
+
+    let mut healthy = worker(&cluster, &[], "while next; do echo $attempt; say done; done");
+    wait_until_empty(&cluster);
+    healthy.signal("-TERM");
+    healthy.ends_with(0);
+    assert_eq!(output(&cluster), "1\n1\n");
+
+    fs::write(cluster.path("mended"), "").unwrap();
+    ok(&cluster, "push q --replicated", "c\n");
+    wait_until_empty(&cluster);
+    assert_eq!(readiness(&http), "ready");
+    assert_eq!(command_problem(&cluster), None);
+}
+
+#[test]
+fn a_command_that_fails_late_in_its_start_takes_jobs_only_once() {
+    let (cluster, _node) = one();
+    ok(&cluster, "push q --replicated", "a\n");
+    // The first process fails once it has the job. The others live for more than 2 s, but not as long as it did.
+    let script = r#"
+        [ -e first ] && { sleep 2.5; exit 1; }
+        touch first; until [ -e go ]; do sleep 0.05; done; sleep 4; exit 1"#;
+    let (mut broken, http) = deploy(&cluster, ["work", "q"], script);
+    let state = || each(&json(&cluster, "jobs q --json"), "state");
+    until("it holds the job", || state() == json!(["Running"]));
+
+    fs::write(cluster.path("go"), "").unwrap();
+    until("it has given the job back", || state() == json!(["Waiting"]));
+    until("two more processes have failed", || {
+        assert!(readiness(&http).starts_with("not ready: its command has ended"));
+        starts(&broken) >= 4
+    });
+    assert_eq!(each(&json(&cluster, "jobs q --json"), "attempts"), json!([0]));
+
+    broken.signal("-TERM");
+    broken.ends_with(0);
+}
+
+#[test]
+fn a_command_that_exits_when_it_is_idle_stays_ready() {
+    let (cluster, _node) = one();
+    let (idle, http) = deploy(&cluster, ["work", "q"], "sleep 1.5");
+    until("it is ready", || readiness(&http) == "ready");
+    until("it has been started again", || {
+        assert_eq!(readiness(&http), "ready");
+        starts(&idle) >= 3
+    });
+}
+
+#[test]
+fn a_server_takes_no_calls_while_its_command_cannot_start() {
+    let (cluster, _node) = one();
+    let script = format!("{BROKEN_IMPORT}; next; say done; rm mended");
+    let (_server, http) = deploy(&cluster, ["serve", "it"], &script);
+
+    for _ in 0..2 {
+        until("it is a problem", || command_problem(&cluster));
+        assert!(readiness(&http).starts_with("not ready: its command"));
+        assert_eq!(run(&cluster, "call it --json --within 1s", "1").code, 6);
+
+        fs::write(cluster.path("mended"), "").unwrap();
+        assert_eq!(ok(&cluster, "call it --json --within 100s", "1").out, "null\n");
+    }
+}
+
+#[test]
+fn a_command_is_ended_when_a_line_passes_the_limit_and_not_at_its_end() {
+    let (cluster, _node) = one();
+    ok(&cluster, "push q --replicated", "a\n");
+    let worker = worker(&cluster, &[], "next; head -c 70000000 /dev/zero; sleep 600");
+    until("it is ended", || worker.stderr().contains("sh wrote a line of more than"));
 }
 
 #[test]

@@ -82,6 +82,50 @@ fn a_command_reads_as_much_of_a_job_as_it_likes() {
     assert_eq!(written(work).trim(), BYTES.to_string());
 }
 
+#[test]
+fn output_that_looks_like_an_answer_is_passed_on_with_a_warning() {
+    const ANSWER: &str = r#"{"outcome": "fail", "reason": "secret"}"#;
+    const OTHER: &str = r#"{"outcome": "approved"}"#;
+    let cluster = Cluster::start();
+    let mut work = work(&cluster, &[], &["cat"]);
+    send(&cluster, &[], &format!("{ANSWER}\n{ANSWER}\n{OTHER}\n")).ends_with(0);
+    work.signal("-TERM");
+    work.ends_with(0);
+
+    let said = work.stderr();
+    assert_eq!(said.matches("looks like an answer for --keep-running").count(), 2, "{said}");
+    assert!(!said.contains("secret"), "{said}");
+    assert_eq!(written(work), [ANSWER, ANSWER, OTHER].concat());
+}
+
+#[test]
+fn the_output_of_the_first_command_is_whole_and_what_it_leaves_behind_delays_no_job() {
+    let cluster = Cluster::start();
+    let script = "[ $(cat) = 2 ] && exec echo second; seq 100000; (until test -e go; do sleep 0.01; done; echo late) &";
+    let mut work = work(&cluster, &[], &["sh", "-c", script]);
+    let mut send = send(&cluster, &[], "1\n2\n");
+
+    let mut lines = BufReader::new(work.child.stdout.take().unwrap()).lines().map(Result::unwrap);
+    assert!(lines.by_ref().take(100_000).eq((1..=100_000).map(|number| number.to_string())));
+    send.ends_with(0);
+    fs::write(cluster.path("go"), "").unwrap();
+    assert_eq!(Vec::from_iter(lines.take(2)), ["second", "late"]);
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn a_job_whose_output_cannot_be_written_is_not_done() {
+    let cluster = Cluster::start();
+    let mut program = cluster.program();
+    program.args(["work", "jobs", "--cluster", "test", "--peers", &cluster.founder, "--", "cat"]);
+    let full = fs::File::options().write(true).open("/dev/full").unwrap();
+    let _work = cluster.spawn_with(&mut program, Stdio::null(), full.into()).ready();
+
+    let mut send = send(&cluster, &[], "1\n");
+    send.ends_with(1);
+    assert!(send.stderr().contains("No space left"), "{}", send.stderr());
+}
+
 /// As on a terminal, where Ctrl-C goes to all processes of a group.
 #[test]
 fn ctrl_c_lets_commands_finish_and_other_workers_get_the_rest() {
@@ -101,7 +145,7 @@ fn ctrl_c_lets_commands_finish_and_other_workers_get_the_rest() {
     // What fails goes to the other one.
     assert_eq!(first_line(&mut second), "2.2\n");
     first.ends_with(0);
-    assert!(first.stderr().contains("attempt 1 of job"), "{}", first.stderr());
+    assert!(first.stderr().contains("jobs: attempt 1 of job"), "{}", first.stderr());
     assert!(first.stderr().contains("sh ended with exit status 1"), "{}", first.stderr());
     assert_eq!(written(first), "");
     send.ends_with(0);
@@ -133,6 +177,13 @@ fn a_command_reads_its_whole_job_although_its_worker_is_killed() {
     fs::write(&from, vec![0; BYTES]).unwrap();
     let script = "trap '' TERM; echo begun; until test -e go; do sleep 0.01; done; wc -c";
     let mut work = work(&cluster, &[], &["sh", "-c", script]);
+
+    // The output of the first command passes through the worker, and so cannot outlast it.
+    fs::write(cluster.path("go"), "").unwrap();
+    send(&cluster, &[], "1\n").ends_with(0);
+    assert_eq!([first_line(&mut work).trim(), first_line(&mut work).trim()], ["begun", "1"]);
+    fs::remove_file(cluster.path("go")).unwrap();
+
     let args = ["send", "jobs", "--file", &from.display().to_string()];
     let _send = cluster.run(&args, Stdio::null(), Stdio::null());
     assert_eq!(first_line(&mut work), "begun\n");

@@ -2,31 +2,36 @@
 //!
 //! A *task* is a job or a call. [`Resident`] submits tasks to the [`Supervisor`], which owns the command's process and
 //! starts it again if it ends. A task is *settled* when its submitter has been sent an [`Outcome`].
+//!
+//! The worker or server is open only while the command is *up*, which the module [`probation`] decides.
 
 mod child;
 mod multiline;
 mod open_tasks;
+mod probation;
 mod protocol;
 mod supervisor;
 
-use std::sync::Arc;
+use std::{future::pending, sync::Arc};
 
 use anyhow::anyhow;
 use bytes::Bytes;
-use dchan::{Headers, Job, JobId, Namespace};
+use dchan::{Headers, Job, JobId, Namespace, Node};
 use dchan_core::internal::environment;
 use dchan_report::internal::{Style, Text};
 use tokio::sync::{
     mpsc::{self, error::SendError},
-    oneshot,
+    oneshot, watch,
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use self::supervisor::Supervisor;
 use crate::{
     exit::{Exit, Failure},
+    node::wait_until_broken,
     stop::Stop,
     subprocess::{JobRunner, Outcome},
+    wait_report::report_while_waiting,
 };
 
 /// A command that keeps running, and is started again if it ends.
@@ -34,6 +39,7 @@ use crate::{
 pub(crate) struct Resident {
     tasks: mpsc::Sender<Task>,
     phases: Phases,
+    is_up: watch::Receiver<bool>,
     /// Tracks only the supervisor. Unlike a join handle, it lets every clone wait for the supervisor's end.
     supervisor: TaskTracker,
 }
@@ -131,10 +137,44 @@ impl Resident {
             .spawn_process()
             .map_err(|error| runner.command().start_failure(&error))?;
 
+        let is_up = supervisor.watch_command();
         let tracker = TaskTracker::new();
         tracker.spawn(supervisor.run(first, stop.clone()));
         tracker.close();
-        Ok(Self { tasks, phases, supervisor: tracker })
+        Ok(Self { tasks, phases, is_up, supervisor: tracker })
+    }
+
+    /// Waits until the command is up. A command that is started for each task always is. Fails if the node breaks
+    /// meanwhile. Cancel safe.
+    pub(crate) async fn wait_until_up(resident: Option<&Self>, node: &Node) -> Result<(), Failure> {
+        let Some(resident) = resident else {
+            return Ok(());
+        };
+
+        let up = report_while_waiting(resident.wait_until_up_is(true), || {
+            "takes no jobs or calls until the command keeps running".into()
+        });
+        tokio::select! {
+            () = up => Ok(()),
+            failure = wait_until_broken(node) => Err(failure),
+        }
+    }
+
+    /// Waits until the command is not up. Cancel safe.
+    pub(crate) async fn wait_until_down(resident: Option<&Self>) {
+        match resident {
+            Some(resident) => resident.wait_until_up_is(false).await,
+            None => pending().await,
+        }
+    }
+
+    async fn wait_until_up_is(&self, wanted: bool) {
+        let mut is_up = self.is_up.clone();
+        let has_supervisor_ended = is_up.wait_for(|is_up| *is_up == wanted).await.is_err();
+        if has_supervisor_ended {
+            // That happens only while this process ends.
+            pending::<()>().await;
+        }
     }
 
     /// Submits the request of a call, which is JSON, as the first attempt of a job.

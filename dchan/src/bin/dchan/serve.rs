@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use dchan::{CallContext, Headers, Namespace, Node};
+use dchan::{CallContext, Headers, Namespace, Node, Server};
 use dchan_report::internal::Text;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio_util::task::TaskTracker;
@@ -72,33 +72,32 @@ async fn serve(
         start_failed,
     });
 
-    let handler = {
-        let service = service.clone();
-        move |request: Text| service.clone().answer(request)
-    };
-    let opening = node.serve(args.service.as_str(), handler).at_once(args.at_once as usize);
-    // Without a quorum, this waits until there is one.
-    let opening =
-        report_while_waiting(opening, || not_ready(node, "the server cannot be opened yet"));
-    let server = stop
-        .unless_stopped(opening)
-        .await?
-        .map_err(|error| Failure::new(Exit::Start, error))?;
-    info!(target: TARGET, addr = %node.addr(), service = %args.service, "ready");
+    let resident = service.resident.as_ref();
+    let opened = stop.unless_stopped(open_server(node, args, &service)).await;
+    let opened = opened.and_then(|opened| opened);
+    if let Some(resident) = resident
+        && opened.is_err()
+    {
+        resident.close();
+    }
 
+    let mut server = Some(opened?);
     let done = tokio::select! {
         () = stop.requested() => Ok(Exit::Done),
         failure = wait_until_broken(node) => Err(failure),
         // `service` holds the sender, so this channel never closes.
         Some(failure) = start_failure.recv() => Err(failure),
+        failure = follow_command(node, args, &service, &mut server) => Err(failure),
     };
 
     let finishing = async {
-        server.close().await;
+        if let Some(server) = server {
+            server.close().await;
+        }
         // Closing the server waits only for the calls. A command whose caller has left may still be ending.
         service.running.close();
         service.running.wait().await;
-        if let Some(resident) = &service.resident {
+        if let Some(resident) = resident {
             resident.finish().await;
         }
     };
@@ -112,6 +111,45 @@ async fn serve(
         () = finishing => done,
         // A broken node cannot deliver the answers to their callers.
         failure = wait_until_broken(node) => Err(failure),
+    }
+}
+
+/// Opens the server, once its command is up. If that takes long, logs what it waits for.
+async fn open_server(
+    node: &Node,
+    args: &ServeArgs,
+    service: &Arc<CommandService>,
+) -> Result<Server, Failure> {
+    Resident::wait_until_up(service.resident.as_ref(), node).await?;
+
+    let service = service.clone();
+    let handler = move |request: Text| service.clone().answer(request);
+    let opening = node.serve(args.service.as_str(), handler).at_once(args.at_once as usize);
+    // Without a quorum, this waits until there is one.
+    let opening =
+        report_while_waiting(opening, || not_ready(node, "the server cannot be opened yet"));
+    let server = opening.await.map_err(|error| Failure::new(Exit::Start, error))?;
+
+    info!(target: TARGET, addr = %node.addr(), service = %args.service, "ready");
+    Ok(server)
+}
+
+/// Drops the server whenever a resident command is not up, so that new calls go to other servers. The calls that it has
+/// taken still wait for the command. Returns only if no new server can be opened.
+async fn follow_command(
+    node: &Node,
+    args: &ServeArgs,
+    service: &Arc<CommandService>,
+    server: &mut Option<Server>,
+) -> Failure {
+    loop {
+        Resident::wait_until_down(service.resident.as_ref()).await;
+        *server = None;
+
+        match open_server(node, args, service).await {
+            Ok(opened) => *server = Some(opened),
+            Err(failure) => return failure,
+        }
     }
 }
 

@@ -3,6 +3,7 @@
 //! The *command* is the user's program with its arguments, and a *job* is its input, which may also be the request of a
 //! call. [`JobRunner`] starts each command in a [`ProcessGroup`] of its own, and tells the [`Watchdog`] of that group.
 
+mod answer_check;
 mod command;
 mod environment;
 mod output;
@@ -15,6 +16,7 @@ pub(crate) mod watchdog;
 
 pub(crate) use self::{
     command::JobCommand,
+    environment::KEEP_RUNNING,
     output::ForwardedStderr,
     process_group::ProcessGroup,
     process_state::is_in_leading_group,

@@ -56,37 +56,46 @@ pub(crate) async fn run(args: WorkArgs, stop: Stop) -> Result<Exit, Failure> {
     args.forms.apply();
 
     let node = start_with_http(&args.node, &args.http, &stop).await?;
-    let done = match open_worker(&node, &args, &stop).await {
-        Ok(worker) => {
-            let work = WorkLoop {
-                node: &node,
-                worker,
-                channel: args.namespace,
-                runner: runner.clone(),
-                resident,
-                running: JoinSet::new(),
-                progress: Progress::of_jobs(),
-                closed: CancellationToken::new(),
-            };
-            runner.watchdog().end_commands_after(&stop, work.run(&stop)).await
+    let working = async {
+        let opening = open_worker(&node, &args, resident.as_ref());
+        let opened = stop.unless_stopped(opening).await.and_then(|opened| opened);
+        if let Some(resident) = &resident
+            && opened.is_err()
+        {
+            resident.close();
         }
-        Err(failure) => Err(failure),
+
+        let work = WorkLoop {
+            node: &node,
+            worker: opened?,
+            args: &args,
+            runner: runner.clone(),
+            resident,
+            running: JoinSet::new(),
+            progress: Progress::of_jobs(),
+            closed: CancellationToken::new(),
+        };
+        work.run(&stop).await
     };
+    let done = runner.watchdog().end_commands_after(&stop, working).await;
 
     shut_down(node).await;
     done
 }
 
-/// Opens the worker. If that takes long, logs what it waits for.
-async fn open_worker(node: &Node, args: &WorkArgs, stop: &Stop) -> Result<Worker<Text>, Failure> {
+/// Opens the worker, once its command is up. If that takes long, logs what it waits for.
+async fn open_worker(
+    node: &Node,
+    args: &WorkArgs,
+    resident: Option<&Resident>,
+) -> Result<Worker<Text>, Failure> {
+    Resident::wait_until_up(resident, node).await?;
+
     let opening = node.worker(args.namespace.as_str()).at_once(args.at_once as usize);
     // Without a quorum, this waits until there is one.
     let opening =
         report_while_waiting(opening, || not_ready(node, "the worker cannot be opened yet"));
-    let worker = stop
-        .unless_stopped(opening)
-        .await?
-        .map_err(|error| Failure::new(Exit::Start, error))?;
+    let worker = opening.await.map_err(|error| Failure::new(Exit::Start, error))?;
 
     info!(target: TARGET, addr = %node.addr(), namespace = %args.namespace, "ready");
     Ok(worker)
@@ -96,7 +105,7 @@ async fn open_worker(node: &Node, args: &WorkArgs, stop: &Stop) -> Result<Worker
 struct WorkLoop<'a> {
     node: &'a Node,
     worker: Worker<Text>,
-    channel: Namespace,
+    args: &'a WorkArgs,
     runner: Arc<JobRunner>,
     /// The command, if it keeps running.
     resident: Option<Resident>,
@@ -157,7 +166,8 @@ impl WorkLoop<'_> {
     }
 
     /// Starts each job that arrives, until `dchan work` is to stop or cannot go on. If the command of a job cannot be
-    /// started, puts the job into `unstarted` and returns the failure.
+    /// started, puts the job into `unstarted` and returns the failure. The worker is closed while a resident command is
+    /// not up.
     async fn take_jobs(
         &mut self,
         stop: &Stop,
@@ -177,6 +187,15 @@ impl WorkLoop<'_> {
                 failure = &mut broken => return Err(failure),
                 // Commands inherit stdout, and would all fail.
                 () = &mut stdout_gone => return Err(write_failure("stdout", io::ErrorKind::BrokenPipe.into())),
+                () = Resident::wait_until_down(self.resident.as_ref()) => {
+                    self.worker.close();
+                    let opening = open_worker(self.node, self.args, self.resident.as_ref());
+                    self.worker = tokio::select! {
+                        () = stop.requested() => return Ok(exit),
+                        opened = opening => opened?,
+                    };
+                    continue;
+                }
                 Some(ended) = self.running.join_next() => {
                     *unstarted = unstarted_job(ended);
                     match unstarted {
@@ -186,7 +205,7 @@ impl WorkLoop<'_> {
                 }
                 received = self.worker.recv() => received,
                 () = &mut idle_report, if may_report_idle => {
-                    info!(target: TARGET, "no job on {} yet", Quoted(self.channel.as_str()));
+                    info!(target: TARGET, "no job on {} yet", Quoted(self.args.namespace.as_str()));
                     may_report_idle = false;
                     continue;
                 }
@@ -206,7 +225,7 @@ impl WorkLoop<'_> {
     /// Runs a job in a task of its own.
     async fn spawn_job(&mut self, job: Job<Text>) {
         let runner = self.runner.clone();
-        let channel = self.channel.clone();
+        let channel = self.args.namespace.clone();
         let counts = self.progress.counts();
         let closed = self.closed.clone();
         let topic = Job::info(&job).and_then(|info| info.topic);
@@ -237,13 +256,18 @@ impl WorkLoop<'_> {
                 }
             };
 
-            settle(job, outcome, &counts)
+            settle(job, outcome, &channel, &counts)
         });
     }
 }
 
 /// Settles a job by the outcome of its command. Returns the job if the command could not be started.
-fn settle(job: Job<Text>, outcome: Outcome, counts: &Counts) -> Option<UnstartedJob> {
+fn settle(
+    job: Job<Text>,
+    outcome: Outcome,
+    channel: &Namespace,
+    counts: &Counts,
+) -> Option<UnstartedJob> {
     // The log names a job by its id, because its content may be personal data.
     let id = job.id();
     let number = job.attempt();
@@ -263,12 +287,15 @@ fn settle(job: Job<Text>, outcome: Outcome, counts: &Counts) -> Option<Unstarted
             let why = Lines(&reason);
             warn_limited(
                 "failed attempt",
-                format_args!("attempt {number} of job {id} has failed: {why}"),
+                format_args!("{channel}: attempt {number} of job {id} has failed: {why}"),
             );
             job.fail(reason);
         }
         Outcome::Refused(reason) => {
-            warn_limited("refused job", format_args!("job {id} is refused: {}", Lines(&reason)));
+            warn_limited(
+                "refused job",
+                format_args!("{channel}: job {id} is refused: {}", Lines(&reason)),
+            );
             job.refuse(reason);
         }
         Outcome::Snoozed(time) => job.snooze(time),

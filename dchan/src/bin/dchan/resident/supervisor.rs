@@ -10,12 +10,12 @@
 //! The resident stops in two phases. Once it is *closed*, no task is handed over and no process is started, but open
 //! tasks can still be answered. Once it is *finished*, the stdin of the process is closed, which asks it to exit.
 
-use std::{io, mem, pin::pin, sync::Arc, time::Duration};
+use std::{io, mem, pin::pin, process::ExitStatus, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use dchan::JobId;
 use tokio::{
-    sync::mpsc,
+    sync::{mpsc, watch},
     time::{Instant, MissedTickBehavior, interval, sleep},
 };
 use tracing::{error, warn};
@@ -25,15 +25,17 @@ use super::{
     child::{Child, Input, Output},
     multiline::Multiline,
     open_tasks::{CANCEL_TIMEOUT, Ending, OpenTasks},
+    probation::Probation,
     protocol::{self, OutputLine, StatedOutcome},
 };
 use crate::{
     escape::{Escaped, Excerpt},
+    input::largest_message,
     lines::Line,
     log::{TARGET, warn_limited},
     output::write_to_stdout,
     stop::Stop,
-    subprocess::{JobRunner, MAX_JOB_REASON, Outcome, describe_exit},
+    subprocess::{JobRunner, KEEP_RUNNING, MAX_JOB_REASON, Outcome, describe_exit},
 };
 
 /// The range of the pause before a restart. After a process that has answered for a task, the pause is the shortest again.
@@ -59,6 +61,7 @@ pub(super) struct Supervisor {
     origin: Origin,
     submitted: mpsc::Receiver<Task>,
     phases: Phases,
+    probation: Probation,
     /// The tasks that wait for a process, or for the end of an earlier attempt with the same id.
     waiting: Vec<Task>,
     /// The command's lines that are no answers, on their way to the stdout of this process.
@@ -73,6 +76,8 @@ struct Run {
     /// When the process was first seen to have read its stdin.
     reads_since: Option<Instant>,
     has_answered: bool,
+    /// Whether the process has exited with status 0.
+    has_succeeded: bool,
     /// When the process was given its first task.
     first_task_at: Option<Instant>,
     /// How long after the first task the next hint is logged, unless the process has answered by then.
@@ -95,6 +100,7 @@ impl Run {
             started: Instant::now(),
             reads_since: None,
             has_answered: false,
+            has_succeeded: false,
             first_task_at: None,
             next_hint: FIRST_HINT,
             deadline: None,
@@ -114,7 +120,20 @@ impl Supervisor {
         submitted: mpsc::Receiver<Task>,
         phases: Phases,
     ) -> Self {
-        Self { runner, origin, submitted, phases, waiting: Vec::new(), unprinted: Vec::new() }
+        Self {
+            probation: Probation::new(&origin),
+            runner,
+            origin,
+            submitted,
+            phases,
+            waiting: Vec::new(),
+            unprinted: Vec::new(),
+        }
+    }
+
+    /// Tells whether the command is up.
+    pub(super) fn watch_command(&self) -> watch::Receiver<bool> {
+        self.probation.subscribe()
     }
 
     /// Starts a process of the command.
@@ -125,6 +144,7 @@ impl Supervisor {
             Origin::Channel(name) => command.env("DCHAN_CHANNEL", name.as_str()),
             Origin::Service(name) => command.env("DCHAN_SERVICE", name.as_str()),
         };
+        command.env(KEEP_RUNNING, "1");
 
         // The watchdog is another process, which terminates the command if `dchan` is killed.
         let watchdog = self.runner.watchdog();
@@ -166,7 +186,9 @@ impl Supervisor {
                     }
                 }
                 Err(error) => {
-                    error!(target: TARGET, "{}", self.runner.command().start_failure(&error).error)
+                    let reason = self.runner.command().start_failure(&error).error.to_string();
+                    error!(target: TARGET, "{reason}");
+                    self.probation.fail(reason, Duration::ZERO);
                 }
             }
 
@@ -189,6 +211,7 @@ impl Supervisor {
     async fn pause(&mut self, time: Duration) {
         let mut over = pin!(sleep(time));
         loop {
+            self.settle_unwanted();
             tokio::select! {
                 biased;
                 () = self.phases.closed.cancelled() => return,
@@ -206,6 +229,7 @@ impl Supervisor {
         let name = self.runner.command().name();
 
         let mut ending = self.exchange(&mut child, &mut run, stdout).await;
+        let lifetime = run.started.elapsed();
 
         // No process may still work on a job that is given back, so the group is ended before its tasks are settled.
         self.terminate(&mut child, &mut run).await;
@@ -224,7 +248,11 @@ impl Supervisor {
             let last_lines = stderr.last_lines(max_len).await;
             reason.push_str(&last_lines);
         }
-        let unread = run.open.settle_read(&name, &ending, child.input.read_position());
+
+        // The worker learns of a failed start first, so that it does not take the jobs again that it gives back.
+        let read_position = child.input.read_position();
+        self.judge(&run, &ending, lifetime, read_position > 0);
+        let unread = run.open.settle_read(&name, &ending, read_position);
         self.take_back(unread);
 
         if !self.unprinted.is_empty() {
@@ -234,6 +262,34 @@ impl Supervisor {
         }
 
         run.has_answered
+    }
+
+    /// Decides by the end of a process whether the command is still up.
+    fn judge(&mut self, run: &Run, ending: &Ending, lifetime: Duration, has_read: bool) {
+        if run.has_answered {
+            self.probation.acquit();
+            return;
+        }
+
+        // Some commands exit whenever they have been idle for a while.
+        let was_idle = run.first_task_at.is_none() && lifetime >= self.probation.time();
+        if run.has_succeeded && was_idle {
+            return;
+        }
+
+        let reason = match ending {
+            Ending::Failed(reason) => reason.clone(),
+            Ending::Overdue(_) => {
+                format!(
+                    "{} was ended, as it had ignored a cancellation",
+                    self.runner.command().name()
+                )
+            }
+        };
+        // The lifetime of a process that has got through its start does not tell how long a start takes.
+        let had_started = has_read || lifetime > START_ALLOWANCE;
+        let start_time = if had_started { Duration::ZERO } else { lifetime };
+        self.probation.fail(reason, start_time);
     }
 
     /// Keeps the unread calls for the next process, ahead of later ones, unless their callers have left. Jobs are given
@@ -285,6 +341,7 @@ impl Supervisor {
             tokio::select! {
                 biased;
                 status = &mut exit => {
+                    run.has_succeeded = status.as_ref().is_ok_and(ExitStatus::success);
                     let reason = match status {
                         Ok(status) => describe_exit(status),
                         Err(error) => format!("has an unknown result: {error}"),
@@ -300,6 +357,7 @@ impl Supervisor {
                     if let Some(ending) = self.check(input, run) {
                         return ending;
                     }
+                    self.review_probation(run);
                 }
                 // The next turn hands these tasks over. A count of 0 means that all senders are gone.
                 1.. = self.submitted.recv_many(&mut self.waiting, usize::MAX) => {}
@@ -316,6 +374,14 @@ impl Supervisor {
                     }
                 }
             }
+        }
+    }
+
+    /// Lets the command be up once its process has answered, or has run for long enough.
+    fn review_probation(&mut self, run: &Run) {
+        let has_lasted = run.deadline.is_none() && run.started.elapsed() >= self.probation.time();
+        if run.has_answered || has_lasted {
+            self.probation.pass();
         }
     }
 
@@ -352,11 +418,15 @@ impl Supervisor {
     }
 
     /// Settles the waiting tasks that no process is to get: those that are cancelled, and all once the resident is closed.
+    /// Jobs are also given back while the command is not up, because another worker may be free.
     fn settle_unwanted(&mut self) {
+        let refuses_jobs = !self.origin.is_service() && !self.probation.is_up();
+        let gives_back = refuses_jobs || self.phases.closed.is_cancelled();
+
         for mut task in mem::take(&mut self.waiting) {
             match task.cancelled.try_recv() {
                 Ok(why) => task.settle(Outcome::Failed(why)),
-                Err(_) if self.phases.closed.is_cancelled() => task.settle(Outcome::Unread),
+                Err(_) if gives_back => task.settle(Outcome::Unread),
                 Err(_) => self.waiting.push(task),
             }
         }
@@ -433,8 +503,9 @@ impl Supervisor {
             match line {
                 Line::Whole(line) => self.on_line(&line, run),
                 // The line may have been an answer, for which its task would wait for ever.
-                Line::TooLong(len) => {
-                    run.end_within(Duration::ZERO, format!("wrote a line of {len} bytes"))
+                Line::TooLong => {
+                    let reason = format!("wrote a line of more than {} bytes", largest_message());
+                    run.end_within(Duration::ZERO, reason);
                 }
             }
         }

@@ -14,6 +14,9 @@ use crate::{
 const PER_NODE_VARIABLES: [&str; 4] =
     ["DCHAN_LISTEN", "DCHAN_ADVERTISE", "DCHAN_PROXIED", "DCHAN_DATA"];
 
+/// Set only for a command that keeps running, so that a program can refuse to run in the other way.
+pub(crate) const KEEP_RUNNING: &str = "DCHAN_KEEP_RUNNING";
+
 /// Removes the variables that are for the node of this process alone. The command inherits all others. If the removed ones
 /// give the address of this node, a node that the command starts listens at a free port of the same host.
 pub(super) fn adapt_to_command(command: &mut Command) {
@@ -21,6 +24,7 @@ pub(super) fn adapt_to_command(command: &mut Command) {
         command.env_remove(name);
     }
     command.env_remove(HTTP_TOKEN);
+    command.env_remove(KEEP_RUNNING);
 
     // With an identity, the command finds its own address. The advertised host may not be on this machine.
     let has_identity = variable("DCHAN_IDENTITY").is_some();

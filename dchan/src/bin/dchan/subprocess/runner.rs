@@ -18,19 +18,25 @@ use tokio::{
     io::AsyncWriteExt,
     net::unix::pipe,
     signal::unix::{Signal, SignalKind, signal},
+    sync::SemaphorePermit,
     time::sleep,
 };
 
 use super::{
+    answer_check::{AnswerCheck, CheckedStdout},
     command::JobCommand,
     output::{CapturedStdout, ForwardedStderr},
     process_group::ProcessGroup,
     shortage::Shortage,
     watchdog::Watchdog,
 };
+use crate::log::warn_limited;
 
 /// How many bytes of a reason [`dchan::Job::fail`] keeps. It drops the end, where the last line of stderr is.
 pub(crate) const MAX_JOB_REASON: usize = 1000;
+
+/// How long a blocked stdout may delay the failure of a command whose output this process passes on.
+const STDOUT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Runs the command for jobs.
 #[derive(Debug)]
@@ -40,6 +46,7 @@ pub(crate) struct JobRunner {
     /// How long the command may take. `None` without a limit.
     time_limit: Option<Duration>,
     shortage: Shortage,
+    answer_check: AnswerCheck,
 }
 
 /// The outcome of a command.
@@ -75,7 +82,8 @@ impl JobRunner {
         watchdog: Watchdog,
         time_limit: Option<Duration>,
     ) -> Self {
-        Self { command, watchdog, time_limit, shortage: Shortage::default() }
+        let answer_check = AnswerCheck::new(&command);
+        Self { command, watchdog, time_limit, shortage: Shortage::default(), answer_check }
     }
 
     pub(crate) fn command(&self) -> &JobCommand {
@@ -91,7 +99,7 @@ impl JobRunner {
         &self.watchdog
     }
 
-    /// Runs the command for a job until it has ended, with these variables in its environment. The command inherits stdout.
+    /// Runs the command for a job until it has ended, with these variables in its environment. Its output goes to stdout.
     ///
     /// Ends the command after the time limit, or when `cancelled` returns a reason. If the system lacks the resources for a
     /// new process, waits for them until `given_up` returns.
@@ -110,15 +118,62 @@ impl JobRunner {
         } else {
             Stdio::piped()
         };
-        let started = match self.start(job, variables, Stdio::inherit(), stderr, given_up).await {
+        let turn = self.answer_check.take_turn();
+        let stdout = if turn.is_some() {
+            Stdio::piped()
+        } else {
+            Stdio::inherit()
+        };
+        let mut started = match self.start(job, variables, stdout, stderr, given_up).await {
             Ok(started) => started,
             Err(outcome) => return outcome,
         };
 
-        // The command writes to the stdout of this process, so this has no pipe and captures nothing.
-        let stdout = CapturedStdout::default();
-        self.supervise_with_stderr(started, job, stdout, MAX_JOB_REASON, cancelled)
-            .await
+        let checked = started.child.stdout.take().map(CheckedStdout::start);
+        let uncaptured = CapturedStdout::default();
+        let outcome = self
+            .supervise_with_stderr(started, job, uncaptured, MAX_JOB_REASON, cancelled)
+            .await;
+
+        match checked.zip(turn) {
+            Some((checked, turn)) => self.finish_check(checked, turn, outcome).await,
+            None => outcome,
+        }
+    }
+
+    /// Waits until the output of a command that has ended is passed on, and warns if it has an answer. A job whose output
+    /// cannot be written fails, as it would if the command had written to stdout itself.
+    async fn finish_check(
+        &self,
+        checked: CheckedStdout,
+        turn: SemaphorePermit<'_>,
+        outcome: Outcome,
+    ) -> Outcome {
+        let is_done = matches!(outcome, Outcome::Done(_));
+        let limit = if is_done { self.time_limit } else { Some(STDOUT_TIMEOUT) };
+        let has_answer = tokio::select! {
+            biased;
+            has_answer = checked.finish() => has_answer,
+            _ = wait_for_limit(limit) => Err(io::ErrorKind::TimedOut.into()),
+        };
+
+        let name = self.command.name();
+        match has_answer {
+            Ok(true) => warn_limited(
+                "ignored answer",
+                format_args!(
+                    "{name} wrote what looks like an answer for --keep-running, but runs without that option: it gets the \
+                     bare job, and exit status 0 completes the job, whatever the answer says"
+                ),
+            ),
+            Ok(false) if is_done => turn.forget(),
+            Err(error) if is_done => {
+                return Outcome::Failed(format!("the output of {name} cannot be written: {error}"));
+            }
+            Ok(false) | Err(_) => {}
+        }
+
+        outcome
     }
 
     /// Runs the command for a job, and returns what it has written to stdout, which must not be more than `limit`
