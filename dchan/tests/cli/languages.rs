@@ -2,12 +2,13 @@
 
 use std::{
     fs,
-    net::{IpAddr, SocketAddr},
+    io::{BufRead, BufReader, Read, Write},
+    net::{IpAddr, SocketAddr, TcpListener, TcpStream},
     process::{Command, Stdio},
     time::{Duration, SystemTime},
 };
 
-use dchan::Node;
+use dchan::{JobId, Node};
 use dchan_test_support::not_tested;
 use dchan_test_support::soon;
 use serde::{Deserialize, Serialize};
@@ -15,11 +16,12 @@ use serde_json::{Value, json};
 use uuid::Uuid;
 
 use crate::cli::{
-    process::{Cluster, Process, free_addresses, until},
-    replicated::{json, ok, one, work},
+    process::{Cluster, PATIENCE, Process, free_addresses, until},
+    replicated::{Ended, each, json, ok, one, run, work},
 };
 
 const EXAMPLES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/examples/languages");
+const TRIALS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cli/languages");
 const TOKEN: &str = "0123456789abcdef";
 
 /// Starts a worker of `greetings` that serves the API, and returns it with the API's URL.
@@ -52,42 +54,227 @@ fn is_missing(program: &str) -> bool {
     !runs
 }
 
-fn run_examples(interpreter: &str, extension: &str) {
+/// A language that has a file to copy.
+#[derive(Clone, Copy)]
+struct Language {
+    interpreter: &'static str,
+    extension: &'static str,
+}
+
+const PYTHON: Language = Language { interpreter: "python3", extension: "py" };
+const NODE: Language = Language { interpreter: "node", extension: "mjs" };
+
+/// A founder that serves the API, with the programs of one language in the directory of its cluster.
+struct Site {
+    _founder: Process,
+    cluster: Cluster,
+    language: Language,
+    api: String,
+}
+
+impl Site {
+    /// Returns `None` if the interpreter is missing.
+    fn start(language: Language) -> Option<Self> {
+        if is_missing(language.interpreter) {
+            return None;
+        }
+
+        let cluster = Cluster::of::<1>();
+        for (dir, name) in [
+            (EXAMPLES, "dchan"),
+            (EXAMPLES, "worker"),
+            (EXAMPLES, "producer"),
+            (TRIALS, "handlers"),
+        ] {
+            let file = format!("{name}.{}", language.extension);
+            fs::copy(format!("{dir}/{file}"), cluster.path(&file)).unwrap();
+        }
+
+        let api = free_addresses::<1>().remove(0);
+        let mut founder = cluster.program();
+        founder.args(cluster.args(0, &["node", "--http", &api]));
+        founder.env("DCHAN_HTTP_TOKEN", TOKEN);
+        let founder = cluster.spawn_with(&mut founder, Stdio::null(), Stdio::null()).ready();
+        Some(Self { _founder: founder, cluster, language, api })
+    }
+
+    /// Starts `dchan work` or `dchan serve` with one of the programs.
+    fn run(&self, args: &str, name: &str) -> Process {
+        let mut program = self.cluster.program();
+        program.args(args.split(' '));
+        program.args(["--listen", "127.0.0.1:0", "--peers", &self.cluster.founder, "--"]);
+        program.arg(self.language.interpreter);
+        self.prepare(&mut program, name);
+        self.cluster.spawn_with(&mut program, Stdio::null(), Stdio::null()).ready()
+    }
+
+    /// Returns the producer, which pushes a greeting for Änn.
+    fn producer(&self) -> Command {
+        let mut producer = Command::new(self.language.interpreter);
+        self.prepare(&mut producer, "producer");
+        producer.arg("Änn");
+        producer
+    }
+
+    /// Adds the path of a program, and the variables for its pushes.
+    fn prepare(&self, command: &mut Command, name: &str) {
+        command.arg(self.cluster.path(&format!("{name}.{}", self.language.extension)));
+        command.env("DCHAN_URL", format!("http://{}", self.api));
+        command.env("DCHAN_PUSH_TOKEN", TOKEN);
+        command.env("no_proxy", "127.0.0.1").env_remove("PYTHONUNBUFFERED");
+    }
+
+    /// Pushes a job with one attempt, and waits for its end.
+    fn ending_of(&self, queue: &str, job: &str) -> Ended {
+        let id = JobId(1).child(job);
+        let push = format!("push {queue} --replicated --json --attempts 1 --id {id} --remember 1h");
+        ok(&self.cluster, &push, job);
+        run(&self.cluster, &format!("jobs {queue} --wait {id}"), "")
+    }
+}
+
+#[test]
+fn the_page_shows_the_examples() {
     let page = fs::read_to_string(format!("{EXAMPLES}/../../../docs/other-languages.md")).unwrap();
-    let [worker, producer] =
-        ["worker", "producer"].map(|it| format!("{EXAMPLES}/{it}.{extension}"));
-    for file in [&worker, &producer] {
-        assert!(page.contains(&fs::read_to_string(file).unwrap()), "the page differs from {file}");
+    for file in ["worker.py", "worker.mjs", "producer.py", "producer.mjs"] {
+        let program = fs::read_to_string(format!("{EXAMPLES}/{file}")).unwrap();
+        assert!(page.contains(&program), "the page differs from {file}");
     }
-    if is_missing(interpreter) {
-        return;
-    }
-    let (cluster, _node) = one();
-    let (mut worker, url) = worker_with_api(&cluster, &[interpreter, &worker]);
-    let mut push = Command::new(interpreter);
-    push.args([&producer, "Änn"])
-        .env("DCHAN_URL", url)
-        .env("DCHAN_HTTP_TOKEN", TOKEN);
-    let pushed = push.env("no_proxy", "127.0.0.1").output().unwrap();
-    assert!(pushed.status.success(), "{pushed:?}");
-    let id = String::from_utf8(pushed.stdout).unwrap();
-    assert_eq!(ok(&cluster, &format!("jobs greetings --wait {}", id.trim()), "").out, "done\n");
-    until("it greets", || worker.stderr().contains("hello Änn"));
-    ok(&cluster, "push greetings --replicated --json", "{}\n");
-    until("it fails", || worker.stderr().contains("attempt 1 of job"));
-    worker.signal("-TERM");
-    worker.ends_with(0);
-    assert!(!worker.stderr().contains("started again"), "{}", worker.stderr());
 }
 
 #[test]
-fn the_python_examples_work() {
-    run_examples("python3", "py");
+fn the_examples_work() {
+    for site in [PYTHON, NODE].into_iter().filter_map(Site::start) {
+        let mut worker = site.run("work greetings --keep-running", "worker");
+        let pushed = site.producer().output().unwrap();
+        assert!(pushed.status.success(), "{pushed:?}");
+
+        let id = String::from_utf8(pushed.stdout).unwrap();
+        let wait = format!("jobs greetings --wait {}", id.trim());
+        assert_eq!(ok(&site.cluster, &wait, "").out, "done\n");
+        until("it greets", || worker.stderr().contains("hello Änn"));
+
+        worker.signal("-TERM");
+        worker.ends_with(0);
+        assert!(!worker.stderr().contains("ended with"), "{}", worker.stderr());
+    }
 }
 
 #[test]
-fn the_node_examples_work() {
-    run_examples("node", "mjs");
+fn without_keep_running_a_worker_completes_no_job_and_names_the_option() {
+    for site in [PYTHON, NODE].into_iter().filter_map(Site::start) {
+        let _worker = site.run("work q", "worker");
+        let ended = site.ending_of("q", r#"{"id": 7, "name": "Ann"}"#);
+        assert!(
+            ended.code == 1 && ended.err.contains("needs the option --keep-running"),
+            "{ended:?}"
+        );
+    }
+}
+
+#[test]
+fn what_a_handler_does_decides_the_outcome_and_shows_in_the_log() {
+    for site in [PYTHON, NODE].into_iter().filter_map(Site::start) {
+        let worker = site.run("work q --keep-running --at-once 2", "handlers");
+        for (job, reason) in [("fail", "no paper"), ("leave", "no way"), ("refuse", "never")] {
+            let ended = site.ending_of("q", &format!("\"{job}\""));
+            assert!(ended.code == 1 && ended.err.contains(reason), "{ended:?}");
+        }
+        until("the traceback names the function", || worker.stderr().contains("explode"));
+        until("the refusal is logged", || worker.stderr().contains("is refused: never"));
+
+        ok(&site.cluster, "push q --replicated", "snooze\n");
+        let delayed = || json(&site.cluster, "jobs q --json --state delayed");
+        until("it snoozes", || each(&delayed(), "attempts") == json!([0]));
+
+        // Neither of these ends before the other has begun.
+        ok(&site.cluster, "push q --replicated", "meet\n");
+        assert_eq!(site.ending_of("q", r#""meet""#).out, "done\n");
+
+        assert_eq!(site.ending_of("q", r#""push""#).out, "done\n");
+        assert_eq!(each(&json(&site.cluster, "jobs a/b --json"), "text"), json!(["mail"]));
+        assert!(!worker.stderr().contains("started again"), "{}", worker.stderr());
+    }
+}
+
+#[test]
+fn a_handler_that_returns_after_its_time_limit_has_not_completed_its_job() {
+    for site in [PYTHON, NODE].into_iter().filter_map(Site::start) {
+        let worker = site.run("work q --keep-running --time-limit 200ms", "handlers");
+        let ended = site.ending_of("q", r#""linger""#);
+        let reason = "it took longer than 200ms: the handler may have left it unfinished";
+        assert!(ended.code == 1 && ended.err.contains(reason), "{ended:?}");
+        until("its print shows while it runs", || worker.stderr().contains("begins linger"));
+    }
+}
+
+#[test]
+fn a_handler_answers_calls_and_gets_their_values_unharmed() {
+    for site in [PYTHON, NODE].into_iter().filter_map(Site::start) {
+        let _server = site.run("serve it --keep-running", "handlers");
+        let reply = |request: &str| ok(&site.cluster, "call it --json", request).out;
+
+        // It takes several reads of a pipe, and has what some readers take for the end of a line.
+        let text = json!("ä\u{2028}\"9007199254740993\r\n".repeat(20_000));
+        assert!(reply(&text.to_string()).parse::<Value>().unwrap() == json!([text]));
+        assert!(reply("9007199254740993").contains("9007199254740993"));
+    }
+}
+
+/// Reads a request or a response of HTTP/1.1 that states its length.
+fn read_message(from: &TcpStream) -> String {
+    from.set_read_timeout(Some(PATIENCE)).unwrap();
+    let mut from = BufReader::new(from);
+    let mut message = String::new();
+    while !message.ends_with("\r\n\r\n") {
+        assert_ne!(from.read_line(&mut message).unwrap(), 0, "{message}");
+    }
+
+    let head = message.to_lowercase();
+    let len = head.lines().find_map(|line| line.strip_prefix("content-length: ")).unwrap();
+    from.take(len.parse().unwrap()).read_to_string(&mut message).unwrap();
+    message
+}
+
+#[test]
+fn a_push_whose_response_is_lost_adds_one_job_and_is_remembered_for_minutes() {
+    const BAD_GATEWAY: &str = "HTTP/1.1 502 \r\ncontent-length: 0\r\nconnection: close\r\n\r\n";
+
+    for site in [PYTHON, NODE].into_iter().filter_map(Site::start) {
+        let proxy = TcpListener::bind("127.0.0.1:0").unwrap();
+        proxy.set_nonblocking(true).unwrap();
+        let mut producer = site.producer();
+        producer.env("DCHAN_URL", format!("http://{}", proxy.local_addr().unwrap()));
+        let mut producer = site.cluster.spawn_with(&mut producer, Stdio::null(), Stdio::null());
+
+        for replacement in [Some(""), Some(BAD_GATEWAY), None] {
+            let (mut client, _) = until("an attempt", || proxy.accept().ok());
+            client.set_nonblocking(false).unwrap();
+            let request = read_message(&client);
+            assert!(request.starts_with("POST /queues/greetings/jobs?remember=5m "), "{request}");
+
+            let mut api = TcpStream::connect(&site.api).unwrap();
+            api.write_all(request.as_bytes()).unwrap();
+            let response = read_message(&api);
+            assert!(response.starts_with("HTTP/1.1 20"), "{response}");
+            client.write_all(replacement.unwrap_or(&response).as_bytes()).unwrap();
+        }
+
+        producer.ends_with(0);
+        assert_eq!(each(&json(&site.cluster, "jobs --json"), "waiting"), json!([1]));
+    }
+}
+
+#[test]
+fn a_push_that_is_refused_says_why_and_is_not_repeated() {
+    for site in [PYTHON, NODE].into_iter().filter_map(Site::start) {
+        for (token, why) in [("another-token-0123456", "status 401"), ("", "a push needs")] {
+            let pushed = site.producer().env("DCHAN_PUSH_TOKEN", token).output().unwrap();
+            let said = String::from_utf8(pushed.stderr).unwrap();
+            assert!(!pushed.status.success() && said.contains(why), "{said}");
+            assert!(!said.contains("is tried again"), "{said}");
+        }
+    }
 }
 
 #[test]

@@ -1,0 +1,36 @@
+// A worker whose jobs say what its handler does. `handlers.py` does the same.
+import { once } from "node:events";
+
+import { Refuse, Snooze, push, work } from "./dchan.mjs";
+
+let meet;
+const bothHaveBegun = new Promise((resolve) => (meet = resolve));
+let begun = 0;
+
+function explode() {
+  throw new Error("no paper");
+}
+
+await work(async (job) => {
+  console.log("begins", job.value);
+  switch (job.value) {
+    case "fail":
+      return explode();
+    case "leave":
+      throw "no way";
+    case "refuse":
+      throw new Refuse("never");
+    case "snooze":
+      throw new Snooze(3600);
+    case "meet":
+      if (++begun === 2) meet();
+      return await bothHaveBegun;
+    case "linger":
+      return await once(job.signal, "abort");
+    case "push":
+      for (let times = 0; times < 2; times++) {
+        await push("a/b", "mail", { key: job.idempotencyKey, expiresAfter: "1h", header: ["to=ann", "cc=bob"] });
+      }
+  }
+  return [job.value];
+});
