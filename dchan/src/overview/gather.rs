@@ -44,6 +44,15 @@ const MAX_SLOT_TIME: Duration = Duration::from_millis(350);
 #[derive(Debug, Default)]
 pub(super) struct Known {
     pub(super) nodes: BTreeMap<NodeId, KnownNode>,
+    /// By address. These outlast their nodes, because a problem stays on display for a moment after its node is forgotten.
+    receivers_of_silent: BTreeMap<String, SilentReceivers>,
+}
+
+/// The channels that a silent node received from, when it was last in the view.
+#[derive(Debug)]
+struct SilentReceivers {
+    channels: Vec<String>,
+    seen: Instant,
 }
 
 /// What is known of a node.
@@ -60,8 +69,6 @@ pub(super) struct KnownNode {
     pub(super) is_silent: bool,
     /// When the node was last in the view, it had been silent for [`MIN_LOSS_SILENCE`] without a graceful shutdown.
     seems_failed: bool,
-    /// The channels that the node received from, if it was silent when it was last in the view.
-    channels: Vec<String>,
 }
 
 impl KnownNode {
@@ -74,22 +81,13 @@ impl KnownNode {
             heard: now,
             is_silent: true,
             seems_failed: false,
-            channels: Vec::new(),
         }
     }
 
     #[cfg(test)]
     pub(super) fn answering(report: Report) -> Self {
         let (addr, report, heard) = (String::new(), Some(report), Instant::now());
-        Self {
-            addr,
-            name: String::new(),
-            report,
-            heard,
-            is_silent: false,
-            seems_failed: false,
-            channels: Vec::new(),
-        }
+        Self { addr, name: String::new(), report, heard, is_silent: false, seems_failed: false }
     }
 
     /// Returns for how many seconds the node has not answered, or 0 if it has answered the last question.
@@ -142,6 +140,7 @@ impl Known {
 
         self.mark_running(node, &without_service);
         self.mark_failed(node, view);
+        self.note_receivers_of_silent(view);
     }
 
     /// Forgets the removed nodes that another node reports as lost. They then appear as the problem `lost` instead of
@@ -161,26 +160,35 @@ impl Known {
 
     /// Returns whether the silent or lost node at `addr` has received from a channel or a queue.
     pub(super) fn had_receiver(&self, addr: &str, channel: &str) -> bool {
-        let silent = self.nodes.values().filter(|known| known.addr == addr);
+        let silent = self.receivers_of_silent.get(addr).into_iter();
         let reports = self.nodes.values().flat_map(|known| &known.report);
         let lost = reports.flat_map(|report| &report.losses).filter(|loss| loss.addr == addr);
 
         let mut channels = silent
-            .flat_map(|known| &known.channels)
+            .flat_map(|receivers| &receivers.channels)
             .chain(lost.flat_map(|loss| &loss.channels));
         channels.any(|name| name == channel)
+    }
+
+    fn note_receivers_of_silent(&mut self, view: &View) {
+        self.receivers_of_silent
+            .retain(|_, receivers| receivers.seen.elapsed() < LOSS_RETENTION);
+
+        for (id, known) in &self.nodes {
+            if known.is_silent && view.nodes.contains_key(id) {
+                let receivers =
+                    SilentReceivers { channels: channels_of(view, *id), seen: Instant::now() };
+                self.receivers_of_silent.insert(known.addr.clone(), receivers);
+            }
+        }
     }
 
     /// Tells nodes that have failed from those that are shutting down, which also miss a question or two.
     fn mark_failed(&mut self, node: &Node, view: &View) {
         let outages = outages(node);
-        let mut channels =
-            channels_of(view, |id| self.nodes.get(&id).is_some_and(|known| known.is_silent));
-
         for (id, known) in self.nodes.iter_mut().filter(|(id, _)| view.nodes.contains_key(*id)) {
             let has_left = outages.get(id).is_some_and(|outage| outage.has_left);
             known.seems_failed = !has_left && known.silence() >= MIN_LOSS_SILENCE.as_secs_f64();
-            known.channels = channels.remove(id).unwrap_or_default();
         }
     }
 

@@ -1,7 +1,7 @@
 //! Remembers the nodes that were removed from the view because they fell silent, for observers that start later.
 
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     time::Duration,
 };
 
@@ -97,9 +97,7 @@ impl Losses {
                     node: *node,
                     addr: entry.addr.clone(),
                     name: node_name(entry).into(),
-                    channels: channels_of(before, |id| id == *node)
-                        .remove(node)
-                        .unwrap_or_default(),
+                    channels: channels_of(before, *node),
                     at: Instant::now(),
                 });
             }
@@ -116,24 +114,10 @@ impl Losses {
     }
 }
 
-/// Returns the channels and queues for which the view lists a receiver or a worker, for each of the chosen nodes.
-pub(super) fn channels_of(
-    view: &View,
-    is_chosen: impl Fn(NodeId) -> bool,
-) -> BTreeMap<NodeId, Vec<String>> {
-    let mut all = BTreeMap::<_, Vec<String>>::new();
-    for ((channel, _), node) in &view.receivers {
-        // The names of services and private channels begin with a control character.
-        if !is_chosen(*node) || channel.as_str().starts_with(char::is_control) {
-            continue;
-        }
-
-        // The receivers of one channel follow each other.
-        let channels = all.entry(*node).or_default();
-        let is_repeat = channels.last().is_some_and(|last| last == channel.as_str());
-        if !is_repeat && channels.len() < MAX_CHANNELS {
-            channels.push(channel.as_str().into());
-        }
-    }
-    all
+/// Returns the channels and queues for which the view lists a receiver or a worker on a node.
+pub(super) fn channels_of(view: &View, node: NodeId) -> Vec<String> {
+    // The names of services and private channels begin with a control character.
+    let all = view.receivers_on(node).map(|(channel, _)| channel.as_str());
+    let names: BTreeSet<&str> = all.filter(|name| !name.starts_with(char::is_control)).collect();
+    names.into_iter().take(MAX_CHANNELS).map(String::from).collect()
 }
