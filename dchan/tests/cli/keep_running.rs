@@ -230,7 +230,7 @@ fn a_server_takes_no_calls_while_its_command_cannot_start() {
         assert_eq!(run(&cluster, "call it --json --within 1s", "1").code, 6);
 
         fs::write(cluster.path("mended"), "").unwrap();
-        assert_eq!(ok(&cluster, "call it --json --within 100s", "1").out, "null\n");
+        until("it answers a call", || run(&cluster, "call it --json", "1").out == "null\n");
     }
 }
 
