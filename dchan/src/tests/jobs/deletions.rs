@@ -152,7 +152,8 @@ async fn a_deletion_of_many_entries_lets_no_job_begin_and_outlasts_a_failover() 
     let operator = cluster.node(CLIENT);
     let deleting = tokio::spawn(async move { delete(&operator).await });
     let has_begun = async {
-        while cluster.node(leading).metrics().replica.unwrap().leader.unwrap().queues[queue.name()].waiting
+        while cluster.node(leading).metrics().replica.unwrap().leader.unwrap().queues[queue.name()]
+            .waiting
             == JOBS
         {
             sleep(MILLISECOND).await;
