@@ -7,7 +7,7 @@
 
 import { randomUUID } from "node:crypto";
 import { setTimeout as sleep } from "node:timers/promises";
-import { inspect } from "node:util";
+import { inspect, types } from "node:util";
 
 // The timeout of one attempt to push, and the pauses between the attempts, in seconds. They take at most four minutes.
 const TIMEOUT = 30;
@@ -60,6 +60,12 @@ export class PushError extends Error {
 export async function work(handler) {
   if (!("DCHAN_KEEP_RUNNING" in process.env)) {
     console.error("this program needs the option --keep-running: dchan work QUEUE --keep-running -- COMMAND");
+
+    // A shell around this program may hide its exit status, and so complete the job. It is in the job's process group.
+    if ("DCHAN_ATTEMPT" in process.env) {
+      process.on("SIGTERM", () => {});
+      process.kill(0, "SIGTERM");
+    }
     process.exit(1);
   }
 
@@ -147,6 +153,7 @@ async function attempt(handler, job) {
 
   try {
     const result = await handler(job);
+    if (types.isGeneratorObject(result)) throw new TypeError("the handler must not be a generator, because nothing would run it");
     if (job.signal.aborted) return answer("fail", { reason: "the handler may have left it unfinished" });
 
     const isCall = job.idempotencyKey === undefined;

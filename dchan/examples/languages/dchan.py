@@ -8,9 +8,11 @@
 
 import asyncio
 import http.client
+import inspect
 import json
 import os
 import queue
+import signal
 import ssl
 import sys
 import threading
@@ -22,7 +24,7 @@ import urllib.request
 import uuid
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, NoReturn
 
 __all__ = ["Job", "PushError", "Refuse", "Snooze", "push", "work"]
 
@@ -77,7 +79,7 @@ def work(handler: Callable[[Job], object]) -> None:
     `--at-once 1`, the handler runs on the calling thread. Otherwise it runs on up to that many threads at a time.
     """
     if "DCHAN_KEEP_RUNNING" not in os.environ:
-        sys.exit("this program needs the option --keep-running: dchan work QUEUE --keep-running -- COMMAND")
+        _refuse_to_run()
 
     _Worker(handler).run()
 
@@ -101,6 +103,15 @@ def push(queue_name: str, value: object, *, key: str | None = None, **options: o
             time.sleep(pause)
 
     return _send(request)
+
+
+def _refuse_to_run() -> NoReturn:
+    print("this program needs the option --keep-running: dchan work QUEUE --keep-running -- COMMAND", file=sys.stderr)
+
+    # A shell around this program may hide its exit status, and so complete the job. It leads the job's process group.
+    if "DCHAN_ATTEMPT" in os.environ and os.getpgrp() != os.getpid():
+        os.kill(os.getpgrp(), signal.SIGTERM)
+    sys.exit(1)
 
 
 class _Worker:
@@ -172,6 +183,8 @@ class _Worker:
         """Calls the handler, and returns the line for dchan."""
         try:
             result = self._handler(job)
+            if inspect.isgenerator(result) or inspect.isasyncgen(result):
+                raise TypeError("the handler must not be a generator, because nothing would run it")
             if asyncio.iscoroutine(result):
                 result = asyncio.run(result)
 

@@ -100,10 +100,15 @@ impl Site {
 
     /// Starts `dchan work` or `dchan serve` with one of the programs.
     fn run(&self, args: &str, name: &str) -> Process {
+        self.run_within(&[], args, name)
+    }
+
+    /// As [`run`](Self::run), with the program as the last arguments of another command.
+    fn run_within(&self, command: &[&str], args: &str, name: &str) -> Process {
         let mut program = self.cluster.program();
         program.args(args.split(' '));
         program.args(["--listen", "127.0.0.1:0", "--peers", &self.cluster.founder, "--"]);
-        program.arg(self.language.interpreter);
+        program.args(command).arg(self.language.interpreter);
         self.prepare(&mut program, name);
         self.cluster.spawn_with(&mut program, Stdio::null(), Stdio::null()).ready()
     }
@@ -169,6 +174,11 @@ fn without_keep_running_a_worker_completes_no_job_and_names_the_option() {
             ended.code == 1 && ended.err.contains("needs the option --keep-running"),
             "{ended:?}"
         );
+
+        // The last command of a pipe hides the exit status of the others.
+        let _piped = site.run_within(&["sh", "-c", r#""$@" | cat"#, "sh"], "work piped", "worker");
+        let ended = site.ending_of("piped", r#"{"id": 7, "name": "Ann"}"#);
+        assert_eq!(ended.code, 1, "{ended:?}");
     }
 }
 
@@ -176,7 +186,9 @@ fn without_keep_running_a_worker_completes_no_job_and_names_the_option() {
 fn what_a_handler_does_decides_the_outcome_and_shows_in_the_log() {
     for site in [PYTHON, NODE].into_iter().filter_map(Site::start) {
         let worker = site.run("work q --keep-running --at-once 2", "handlers");
-        for (job, reason) in [("fail", "no paper"), ("leave", "no way"), ("refuse", "never")] {
+        for (job, reason) in
+            [("fail", "no paper"), ("leave", "no way"), ("yield", "generator"), ("refuse", "never")]
+        {
             let ended = site.ending_of("q", &format!("\"{job}\""));
             assert!(ended.code == 1 && ended.err.contains(reason), "{ended:?}");
         }

@@ -18,6 +18,8 @@ await work(async (job) => {
       return explode();
     case "leave":
       throw "no way";
+    case "yield":
+      return (async function* () {})();
     case "refuse":
       throw new Refuse("never");
     case "snooze":

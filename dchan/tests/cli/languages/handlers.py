@@ -15,6 +15,8 @@ def handle(job):
             explode()
         case "leave":
             sys.exit("no way")
+        case "yield":
+            return stream()
         case "refuse":
             raise dchan.Refuse("never")
         case "snooze":
@@ -31,6 +33,10 @@ def handle(job):
 
 def explode():
     raise ValueError("no paper")
+
+
+async def stream():
+    yield
 
 
 async def echo(value):
