@@ -22,6 +22,10 @@ pub(crate) fn reason_has(reason: &str, text: &str) -> bool {
         return true;
     }
 
+    if has_first_and_last_line(reason, text) {
+        return true;
+    }
+
     let text = uncut(text);
     if reason_contains(text, reason) {
         return true;
@@ -40,6 +44,19 @@ pub(crate) fn reason_has(reason: &str, text: &str) -> bool {
     let has_layout = reason.contains(['\n', '\t']) || reason.contains("  ");
     let has_words = text.trim().contains(char::is_whitespace);
     has_layout && has_words && reason_contains(&on_one_line(text), &on_one_line(reason))
+}
+
+/// A problem of `dchan top` shows only these two lines of a reason, with an ellipsis between them.
+fn has_first_and_last_line(reason: &str, text: &str) -> bool {
+    let mut lines = reason.trim().lines();
+    let (Some(first), Some(last)) = (lines.next(), lines.next_back()) else {
+        return false;
+    };
+    let Some((start, end)) = text.split_once(" … ") else {
+        return false;
+    };
+
+    !start.is_empty() && !end.is_empty() && reason_has(first, start) && reason_has(last, end)
 }
 
 /// Returns whether a text has the letters and digits of `wanted` in a row, in any case. `<*>` stands for any others.
@@ -168,6 +185,14 @@ mod tests {
         ] {
             assert!(reason_has(reason, shown), "{shown}");
         }
+    }
+
+    #[test]
+    fn a_traceback_is_found_by_its_first_and_its_last_line() {
+        let reason = "it failed:\n  File \"a.py\", line 7\nValueError: no codec\n";
+        assert!(reason_has(reason, "it failed: … ValueError: no codec"));
+        assert!(!reason_has(reason, "it failed: … ValueError: no disk"));
+        assert!(!reason_has(reason, " … "));
     }
 
     #[test]
