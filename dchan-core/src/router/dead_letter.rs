@@ -14,6 +14,7 @@ use super::{
 };
 use crate::{
     Namespace, NodeId,
+    base::secrets::without_quoted_value,
     codec::schema::Described,
     lane::{Content, Encoding, Message, Meta},
     wire::Flags,
@@ -59,6 +60,7 @@ impl Router {
         else {
             if let Some(held) = shared.log.pass("given up") {
                 let suppressed = held.lines();
+                let reason = &*without_quoted_value(reason);
                 warn!(namespace = %self.namespace, attempts, reason, suppressed, "message given up");
             }
             return;
