@@ -1,6 +1,8 @@
 use std::{pin::pin, time::Duration};
 
-use futures::{FutureExt, future::join_all, poll};
+use futures::FutureExt;
+#[cfg(target_os = "linux")]
+use futures::{future::join_all, poll};
 use tokio::{
     runtime::Builder,
     task::JoinSet,
