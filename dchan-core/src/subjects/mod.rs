@@ -51,7 +51,6 @@ pub use self::{
     message::Message,
     subscription::Subscription,
 };
-pub use crate::node::{OpenPublishOnly, OpenSubjects};
 
 /// The header that has the subject of a message. A message without it matches no subscription.
 pub const HEADER: &str = "dchan-subject";

@@ -58,7 +58,11 @@ impl Timing {
         let election_max = times.election_max.max(election_min + above_heartbeat);
 
         // Whoever has set the times has done so for a network or disks that the short lease may not fit.
-        let lease = if Self::are_default(times) { SHORT_LEASE } else { election_max };
+        let lease = if Self::are_default(times) {
+            SHORT_LEASE
+        } else {
+            election_max
+        };
 
         Self { heartbeat, election_min, election_max, lease, request: times.request }
     }

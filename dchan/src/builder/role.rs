@@ -6,7 +6,7 @@ use tracing::info;
 use super::{JoinMode, addrs::CheckedAddrs};
 
 /// The target of these lines. `dchan node` shows them by default.
-const TARGET: &str = "dchan::role";
+const ROLE_TARGET: &str = "dchan::role";
 
 /// Logs the role that the settings give a node without a cluster. `me` is the address that it advertises.
 ///
@@ -32,7 +32,7 @@ pub(super) fn log_new(mode: JoinMode, addrs: &CheckedAddrs, me: &Addr) {
         }
         JoinMode::UnlessFounder => format!("its address {me} is in the list of founders"),
     };
-    info!(target: TARGET, "this node {role}, because {reason}");
+    info!(target: ROLE_TARGET, "this node {role}, because {reason}");
 }
 
 /// Logs the role of a node that has returned to the cluster of its data directory. That cluster decides, whatever the
@@ -45,5 +45,5 @@ pub(super) async fn log_returned(node: &Node) {
 
     let votes = founders.iter().any(|founder| founder.id == node.id());
     let role = if votes { "as a founder" } else { "without a vote" };
-    info!(target: TARGET, "this node has returned {role}, because that is its role in the cluster of its data directory");
+    info!(target: ROLE_TARGET, "this node has returned {role}, because that is its role in the cluster of its data directory");
 }
