@@ -25,10 +25,11 @@ fn restarts_after(code: i32) -> bool {
 }
 
 #[test]
-fn the_unit_restarts_a_founder_after_sighup_and_not_after_a_wrong_option() {
+fn the_unit_restarts_a_founder_after_a_signal_and_not_after_a_wrong_option() {
     let cluster = Cluster::of::<1>();
     let mut founder = cluster.node(0).ready();
-    founder.signal("-HUP");
+    // SIGHUP ends it in the same way, unless the tests run under `nohup`.
+    founder.signal("-TERM");
     assert!(restarts_after(founder.wait().code().unwrap()));
 
     let mut wrong = cluster.spawn(cluster.program().args(["node", "--peers", "nonsense"]));

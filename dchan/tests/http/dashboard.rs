@@ -199,7 +199,7 @@ async fn an_operator_uses_it_by_keyboard_behind_a_login() {
     browser.press(&format!("j{id}{ENTER}"));
     browser.shows(&format!("Traceback:\n  {EVIL_SHOWN}"));
     for fact in
-        ["Attempts\n1 of 3", "Group\n<img", "Unique key\n<img", "shop: <img", "Content\n<img"]
+        ["Attempts\n1 of 3", "Group\n<img", "Unique key\n<img", "shop=<img", "Content\n<img"]
     {
         browser.shows(fact);
     }

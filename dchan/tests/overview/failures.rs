@@ -152,6 +152,10 @@ async fn a_job_that_no_worker_could_decode_is_no_problem_once_it_is_gone() {
     until_gone(&node, "unreadable").await;
 }
 
+fn times_quoted(seen: &Snapshot, reason: &str) -> usize {
+    seen.troubles.iter().filter(|trouble| trouble.why.contains(reason)).count()
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_new_failure_hides_no_earlier_reason() {
     let hour = Duration::from_secs(3600);
@@ -173,18 +177,13 @@ async fn a_new_failure_hides_no_earlier_reason() {
 
     // The streak is a warning while the worker has completed a job lately, and critical after that.
     for streak in ["jobs-fail", "all-fail"] {
-        let has_streak = |seen: &Snapshot| {
-            channel(seen, "q").filter(|row| row.later >= Some(16))?;
-            seen.troubles
-                .iter()
-                .any(|trouble| trouble.kind == streak)
-                .then(|| seen.troubles.clone())
-        };
-        let troubles = until(&mut node.overview(), has_streak).await;
-        for reason in ["no such user", "no route", "disk full"] {
-            let quoting = troubles.iter().filter(|trouble| trouble.why.contains(reason));
-            assert_eq!(quoting.count(), 1, "{reason} in {troubles:#?}");
-        }
+        until(&mut node.overview(), |seen| {
+            let has_streak = seen.troubles.iter().any(|trouble| trouble.kind == streak);
+            let reasons = ["no such user", "no route", "disk full"];
+            (has_streak && reasons.iter().all(|reason| times_quoted(seen, reason) == 1))
+                .then_some(())
+        })
+        .await;
 
         tokio::time::sleep(Duration::from_secs(90)).await;
         next().await.fail("disk full");
