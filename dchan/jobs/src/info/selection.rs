@@ -33,7 +33,7 @@ pub enum Condition {
     State(JobState),
     /// It is in this group.
     Group(String),
-    /// The reason of its last failure contains this text, which may be [pasted](super::pasted).
+    /// The reason of its last failure contains this text, which may be pasted as dchan shows it.
     Reason(String),
     /// Its content, its unique key or one of its headers contains this text.
     Contains(String),
