@@ -4,6 +4,9 @@
 //! *reconciler* (`reconcile_until_stopped`) compares this node's receivers and tags with the view, and proposes the
 //! changes that make the view match them.
 //!
+//! `follow_view` may skip views, and notices only what differs between the two that it applies. So the reconciler reads
+//! the applied view, and rests only when that is right: a correction that was undone in a skipped view is no difference.
+//!
 //! A *peer* is this node's state for one other node, with its connection and lanes. A node keeps its id across
 //! restarts, so a receiver belongs to this process if its id has this process's `boot` id.
 
@@ -195,11 +198,13 @@ impl Inner {
     /// Takes the pending requests, and returns the changes that correct the membership view. They cover either all
     /// receivers and tags of this node, or only some closed receivers. Returns no changes if this process is not in the
     /// view.
-    fn take_corrections(&self) -> Vec<Change> {
+    async fn take_corrections(&self) -> Vec<Change> {
         // Take the requests before reading the view. A request that arrives later is handled in the next round.
         let ReconcileScope { all, closed } =
             std::mem::take(&mut *self.pending_reconcile.scope.lock());
-        let view = self.shared.view.borrow().clone();
+        // A receiver that is registered later may be missing from the view without having been lost.
+        let registered = all.then(|| self.registered.lock().clone());
+        let view = self.latest_applied_view().await;
 
         let me = self.shared.me.id;
         let boot = self.shared.me.boot;
@@ -208,19 +213,29 @@ impl Inner {
             return Vec::new();
         };
 
-        if all {
-            self.all_corrections(&view, entry)
-        } else {
-            removals(&view, closed)
+        match registered {
+            Some(registered) => self.all_corrections(&view, entry, &registered),
+            None => removals(&view, closed),
         }
+    }
+
+    /// Waits until the view that the membership shows now, or a later one, has been applied, and returns it.
+    async fn latest_applied_view(&self) -> Arc<View> {
+        let shown = self.shared.view.borrow().version;
+        self.view_applied.wait_until(|| self.applied_view.lock().version >= shown).await;
+        self.applied_view.lock().clone()
     }
 
     /// Compares the tags and all receivers of this node with the view, and returns the changes that correct the view.
     /// `entry` is this node's entry in it.
-    fn all_corrections(&self, view: &View, entry: &NodeEntry) -> Vec<Change> {
+    fn all_corrections(
+        &self,
+        view: &View,
+        entry: &NodeEntry,
+        registered: &BTreeSet<ReceiverId>,
+    ) -> Vec<Change> {
         let me = self.shared.me.id;
         let boot = self.shared.me.boot;
-        let registered = self.registered.lock();
         let mut changes = Vec::new();
 
         // Tags come first, so that a sender that selects by tag never sees a new receiver with outdated tags. The
@@ -232,7 +247,7 @@ impl Inner {
         }
 
         // Add the open receivers that the view has lost.
-        for id in registered.iter() {
+        for id in registered {
             if let Some(inbox) = self.inbox_if_open(id)
                 && !view.receivers.contains_key(&inbox.key())
             {
@@ -289,7 +304,7 @@ impl Inner {
         let reconciling = async {
             loop {
                 self.pending_reconcile.requested.notified().await;
-                let changes = self.take_corrections();
+                let changes = self.take_corrections().await;
                 if changes.is_empty() {
                     self.report_time_out_of_view();
                     continue;
@@ -298,8 +313,13 @@ impl Inner {
                 debug!(changes = changes.len(), "correcting the membership view");
                 match self.apply_in_batches(&changes).await {
                     Ok(()) => {
-                        backoff = self.new_backoff();
-                        self.report_time_out_of_view();
+                        let view = self.latest_applied_view().await;
+                        if changes.iter().all(|change| is_in_effect(change, &view)) {
+                            backoff = self.new_backoff();
+                            self.report_time_out_of_view();
+                            continue;
+                        }
+                        debug!("a correction of the membership view has been undone");
                     }
                     // A node that is shutting down is removed from the view with all of its receivers.
                     Err(error) if self.is_closing() => {
@@ -312,12 +332,12 @@ impl Inner {
                             let suppressed = held.lines();
                             warn!(%error, suppressed, "cannot correct the membership view yet");
                         }
-
-                        // The requests were taken, and some changes may have been applied, so compare everything again.
-                        tokio::time::sleep(backoff.next_wait()).await;
-                        self.request_reconcile();
                     }
                 }
+
+                // The requests were taken, and some changes may have been applied, so compare everything again.
+                tokio::time::sleep(backoff.next_wait()).await;
+                self.request_reconcile();
             }
         };
 
@@ -358,6 +378,22 @@ fn removals(view: &View, closed: BTreeSet<(Namespace, ReceiverId)>) -> Vec<Chang
         .filter(|key| view.receivers.contains_key(key))
         .map(|(namespace, id)| Change::ReceiverGone { namespace, id })
         .collect()
+}
+
+/// Returns whether the view is as a correction has left it.
+fn is_in_effect(correction: &Change, view: &View) -> bool {
+    match correction {
+        Change::Node { id, entry } => {
+            view.nodes.get(id).is_some_and(|listed| listed.tags == entry.tags)
+        }
+        Change::NodeGone { id, .. } => !view.nodes.contains_key(id),
+        Change::Receiver { namespace, id, .. } => {
+            view.receivers.contains_key(&(namespace.clone(), *id))
+        }
+        Change::ReceiverGone { namespace, id } => {
+            !view.receivers.contains_key(&(namespace.clone(), *id))
+        }
+    }
 }
 
 #[cfg(test)]

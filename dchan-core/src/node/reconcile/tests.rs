@@ -125,6 +125,56 @@ async fn the_list_is_mended_however_much_is_missing() {
     node.shutdown().await.unwrap();
 }
 
+/// A membership in which a late change follows the next one, before any task has seen the view between them.
+#[derive(Debug)]
+struct Undoing {
+    member: Arc<dyn Membership>,
+    late: Mutex<Option<Change>>,
+}
+
+#[async_trait]
+impl Membership for Undoing {
+    async fn start(&self, context: Context) -> Result<(), MembershipError> {
+        self.member.start(context).await
+    }
+
+    async fn apply(&self, mut changes: Vec<Change>) -> Result<Version, MembershipError> {
+        changes.extend(self.late.lock().take());
+        self.member.apply(changes).await
+    }
+
+    fn view(&self) -> watch::Receiver<Arc<View>> {
+        self.member.view()
+    }
+
+    async fn leave(&self, within: Duration) -> Result<(), MembershipError> {
+        self.member.leave(within).await
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_list_is_mended_again_if_the_correction_is_undone_before_it_is_seen() {
+    let list = StaticMembership::new();
+    let addr: Addr = "a:1".parse().unwrap();
+    let transport = MemoryNetwork::new(1).transport(&addr);
+    let membership = Arc::new(Undoing { member: list.member(), late: Mutex::default() });
+    let node = Node::start(NodeOptions::new(addr), transport, membership.clone()).await.unwrap();
+    let kept = node.receiver("n").await.unwrap();
+    let closed = node.receiver::<u64>("n").await.unwrap().id();
+    lists(&node, &[&kept]).await;
+
+    let loses_the_open = Change::ReceiverGone { namespace: name(), id: kept.id() };
+    let adds_the_closed = Change::Receiver { namespace: name(), id: closed, node: node.id() };
+    for wrong in [loses_the_open, adds_the_closed] {
+        node.inner().latest_applied_view().await;
+        *membership.late.lock() = Some(wrong.clone());
+        list.change(&[wrong]);
+        lists(&node, &[&kept]).await;
+        assert!(membership.late.lock().is_none());
+    }
+    node.shutdown().await.unwrap();
+}
+
 /// A sender that takes a message when it is notified of credit, as another thread might.
 struct Takes(Arc<Mutex<Receiver<u64>>>, AtomicBool);
 
