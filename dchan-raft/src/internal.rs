@@ -4,7 +4,7 @@ pub use crate::{
     group::{
         Annotate, Blobs, DIR_NAME, Deposed, DiskSpeed, FoundError, Frozen, Group, GroupConfig,
         LINEAGE_TAG, MAX_ENTRY, MEMBER_TAG, PinnedBlobs, Replica, ReplicaState, SeqMap,
-        StateMachine, Status, StoppedCopy, Term, VersionError,
+        StateMachine, Status, StoppedReplica, Term, VersionError,
     },
     membership::{check_before_start, is_log_erased},
 };

@@ -57,7 +57,7 @@ impl Clock {
         }
     }
 
-    /// Forgets the time, because the member's copy is gone.
+    /// Forgets the time, because the member's replica is gone.
     pub(crate) fn reset(&self) {
         *self.0.lock() = State::new(0, Source::None);
     }

@@ -2,7 +2,7 @@
 //! cluster's membership, and its voters are the *founders*. The leader of the second group changes its voters until
 //! they are on those same nodes.
 //!
-//! A node's replica of the group is its *copy*, and takes part in Raft as a *member*. A [`Group`] is a node's handle to
+//! A node's replica of the group takes part in Raft as a *member*. A [`Group`] is a node's handle to
 //! the group, and a [`Term`] is the handle through which the leader commits entries. Both only add the type of the
 //! state. Everything behind them is compiled once, in this crate.
 
@@ -34,7 +34,7 @@ pub(crate) use self::offline::GroupRecovery;
 pub use self::{
     config::GroupConfig,
     disk::home::DIR_NAME,
-    offline::{StoppedCopy, SurvivingQueues},
+    offline::{StoppedReplica, SurvivingQueues},
     seq_map::SeqMap,
     state_machine::{Annotate, Blobs, Frozen, StateMachine},
     status::{Deposed, DiskSpeed, FoundError, Replica, ReplicaState, Status, VersionError},
@@ -61,7 +61,7 @@ impl<S> Clone for Group<S> {
 }
 
 impl<S: StateMachine> Group<S> {
-    /// Offers the group's services, and opens an existing copy in the background. Call it in the node's runtime.
+    /// Offers the group's services, and opens an existing replica in the background. Call it in the node's runtime.
     /// Problems with the files are reported as [`Status::fault`].
     pub fn start(node: &Node, config: GroupConfig) -> Self {
         let engine = start(node, &config, StateType::of::<S>());
@@ -88,7 +88,7 @@ impl<S: StateMachine> Group<S> {
 
     /// Reads the state as this member has applied it. `read` runs under the state's lock.
     ///
-    /// Outside a term, the state can go back or be empty, because the copy is opened again or replaced.
+    /// Outside a term, the state can go back or be empty, because the replica is opened again or replaced.
     pub fn read<R>(&self, read: impl FnOnce(&S) -> R) -> R {
         let shared = self.engine.applied();
         let applied = shared.lock();
@@ -124,7 +124,7 @@ impl<S: StateMachine> Group<S> {
 
     /// Reads a blob and verifies its checksum. Returns `None` if it has been released. Blocks.
     ///
-    /// After an error, the member does not lead. If the blob is damaged, the member replaces its copy by itself.
+    /// After an error, the member does not lead. If the blob is damaged, the member replaces its replica by itself.
     pub fn read_blob(&self, blob: u64) -> io::Result<Option<Bytes>> {
         self.engine.read_blob(blob)
     }

@@ -1,10 +1,10 @@
-//! Work on the copy of a stopped node: reading it, salvaging it, and its part in the recovery of a cluster.
+//! Work on the replica of a stopped node: reading it, salvaging it, and its part in the recovery of a cluster.
 //!
-//! A *salvage* makes a new copy of what can still be read of a sole voter's damaged copy. A *recovery* makes an intact
-//! copy the only voter, when the other founders are lost (protocol rule 69).
+//! A *salvage* makes a new replica of what can still be read of a sole voter's damaged replica. A *recovery* makes an intact
+//! replica the only voter, when the other founders are lost (protocol rule 69).
 //!
-//! The recovered copy is in a new *epoch*, a number that each recovery raises, and copies of earlier epochs never run
-//! again. A copy's *mark* is a small file that pairs the group's time with this machine's wall clock. To *set a copy
+//! The recovered replica is in a new *epoch*, a number that each recovery raises, and replicas of earlier epochs never run
+//! again. A replica's *mark* is a small file that pairs the group's time with this machine's wall clock. To *set a replica
 //! aside* is to rename its directory.
 
 use std::{
@@ -43,17 +43,17 @@ use super::{
 /// The number of terms that a salvage skips, because the votes of later terms may be among the lost records.
 const SKIPPED_TERMS: u64 = 1 << 16;
 
-/// A copy that no member uses, with the state after its whole log, including entries that may not be committed.
+/// A replica that no member uses, with the state after its whole log, including entries that may not be committed.
 ///
-/// Its methods block. None of them changes the copy, except [`salvage`](Self::salvage).
-pub struct StoppedCopy<S> {
+/// Its methods block. None of them changes the replica, except [`salvage`](Self::salvage).
+pub struct StoppedReplica<S> {
     replayed: Replayed,
     state: PhantomData<fn() -> S>,
 }
 
-/// The part of a [`StoppedCopy`] that does not depend on the type of the state.
+/// The part of a [`StoppedReplica`] that does not depend on the type of the state.
 struct Replayed {
-    /// The group's directory, which a copy that was set aside does not have.
+    /// The group's directory, which a replica that was set aside does not have.
     home: Option<Home>,
     /// Keeps a member from starting on the directory.
     read_lock: Option<DirLock>,
@@ -61,20 +61,20 @@ struct Replayed {
     group: GroupId,
     /// The latest term of a vote or an entry.
     term: u64,
-    /// The time of the group when the copy was read, in microseconds.
+    /// The time of the group when the replica was read, in microseconds.
     time: u64,
     applied: Applied,
     blobs: BlobIndex,
     damage: Option<String>,
 }
 
-impl<S: StateMachine> StoppedCopy<S> {
-    /// Reads the copy in the directory of a stopped member, or one of the copies that were set aside in it. A damaged
+impl<S: StateMachine> StoppedReplica<S> {
+    /// Reads the replica in the directory of a stopped member, or one of the replicas that were set aside in it. A damaged
     /// log is read up to the damage.
     ///
     /// # Errors
     ///
-    /// Fails if the member is running, if there is no copy, or if its identity or its checkpoint is damaged.
+    /// Fails if the member is running, if there is no replica, or if its identity or its checkpoint is damaged.
     pub fn open(dir: &Path) -> io::Result<Self> {
         Ok(Self { replayed: Replayed::read(dir, StateType::of::<S>())?, state: PhantomData })
     }
@@ -84,12 +84,12 @@ impl<S: StateMachine> StoppedCopy<S> {
         self.replayed.applied.state.typed()
     }
 
-    /// Returns the time of the group, as far as this machine's wall clock tells how long the copy has been stopped.
+    /// Returns the time of the group, as far as this machine's wall clock tells how long the replica has been stopped.
     pub fn now(&self) -> Duration {
         Duration::from_micros(self.replayed.time)
     }
 
-    /// Returns why the state may lack entries that the copy has had.
+    /// Returns why the state may lack entries that the replica has had.
     pub fn damage(&self) -> Option<&str> {
         self.replayed.damage.as_deref()
     }
@@ -110,12 +110,12 @@ impl<S: StateMachine> StoppedCopy<S> {
         Ok(Some(bytes.into()))
     }
 
-    /// Replaces the copy of a sole voter by a new one with what could be read, and sets the old one aside. Returns the
+    /// Replaces the replica of a sole voter by a new one with what could be read, and sets the old one aside. Returns the
     /// numbers of the blobs that are lost. To the state, they look as if they had been released.
     ///
     /// # Errors
     ///
-    /// Fails if the group has other voters, whose copies may be better, or if the disk cannot be written.
+    /// Fails if the group has other voters, whose replicas may be better, or if the disk cannot be written.
     pub fn salvage(self) -> io::Result<Vec<u64>> {
         self.replayed.salvage()
     }
@@ -126,8 +126,8 @@ impl Replayed {
         let config = GroupConfig::new(dir.into());
         let home = Home::new(&config);
 
-        // `dir` is either the group's directory, which has the copy in it, or itself a copy that was set aside.
-        let is_home = home.has_copy()?;
+        // `dir` is either the group's directory, which has the replica in it, or itself a replica that was set aside.
+        let is_home = home.has_replica()?;
         let read_lock = if is_home { home.lock_to_read()? } else { None };
         let disk = if is_home {
             home.disk()
@@ -164,20 +164,20 @@ impl Replayed {
         let home = self.home.take().ok_or_else(|| refused("this copy has been set aside"))?;
         let host = self.sole_voter()?;
 
-        // A learner may have entries that are lost here, so the new copy is that of another group.
+        // A learner may have entries that are lost here, so the new replica is that of another group.
         let group = GroupId { random: environment::unpredictable(), ..self.group };
 
-        // Creating the copy takes the lock for writing, so the lock for reading must be given up.
+        // Creating the replica takes the lock for writing, so the lock for reading must be given up.
         self.read_lock = None;
 
         let mut lost = Vec::new();
-        home.create_copy(|disk| {
+        home.create_replica(|disk| {
             lost = self.write_salvaged(disk, group, host)?;
 
             // Windows cannot rename a directory while a file in it is open.
             drop(self);
 
-            // The old copy makes way only once the new one is complete. If the process ends before the new one has
+            // The old replica makes way only once the new one is complete. If the process ends before the new one has
             // taken its place, `Home::open` does that.
             home.set_aside(Aside::Damaged)?;
             Ok(())
@@ -198,7 +198,7 @@ impl Replayed {
         host.ok_or_else(|| refused("the group has other voters: use one of their copies"))
     }
 
-    /// Writes a new copy whose checkpoint has the state and the intact blobs. Returns the other blobs.
+    /// Writes a new replica whose checkpoint has the state and the intact blobs. Returns the other blobs.
     fn write_salvaged(&self, disk: &Arc<Disk>, group: GroupId, host: Host) -> io::Result<Vec<u64>> {
         let member = environment::unpredictable();
         let term = self.term + SKIPPED_TERMS;
@@ -237,13 +237,13 @@ impl Replayed {
         new_files.finish()?;
         let (temporary, _handle) = checkpoint.finish()?;
 
-        // This comes last, because the checkpoint tells `Home::open` that the copy is complete.
+        // This comes last, because the checkpoint tells `Home::open` that the replica is complete.
         Checkpoint::publish(disk, &temporary)?;
         Ok(lost)
     }
 }
 
-/// Returns the error for a copy that a salvage is not meant for.
+/// Returns the error for a replica that a salvage is not meant for.
 fn refused(reason: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidInput, reason)
 }
@@ -252,18 +252,18 @@ fn refused(reason: &str) -> io::Error {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum SurvivingQueues {
-    /// It has no copy of them. The cluster starts without replicated queues.
+    /// It has no replica of them. The cluster starts without replicated queues.
     Absent,
-    /// It has an intact copy. The best one has the highest `epoch`, then `last_term`, and then `last_index`.
+    /// It has an intact replica. The best one has the highest `epoch`, then `last_term`, and then `last_index`.
     Intact {
-        /// The epoch of the copy, which each earlier recovery has raised.
+        /// The epoch of the replica, which each earlier recovery has raised.
         epoch: u32,
         /// The Raft term of the last log entry.
         last_term: u64,
         /// The index of the last log entry.
         last_index: u64,
     },
-    /// Its copy is damaged, for this reason. The cluster starts without replicated queues, and sets the copy aside.
+    /// Its replica is damaged, for this reason. The cluster starts without replicated queues, and sets the replica aside.
     Damaged(String),
 }
 
@@ -272,15 +272,15 @@ pub enum SurvivingQueues {
 pub(crate) struct GroupRecovery {
     home: Home,
     pub(crate) found: SurvivingQueues,
-    /// When an intact copy got its last change.
+    /// When an intact replica got its last change.
     pub(crate) changed_at: Option<SystemTime>,
 }
 
 impl GroupRecovery {
-    /// Reads and verifies the copy in a data directory, if it has one. Blocks.
+    /// Reads and verifies the replica in a data directory, if it has one. Blocks.
     pub(crate) fn open(data_dir: &Path) -> io::Result<Self> {
         let home = Home::new(&GroupConfig::new(data_dir.join(DIR_NAME)));
-        if !fs::try_exists(&home.path)? || !home.has_copy()? {
+        if !fs::try_exists(&home.path)? || !home.has_replica()? {
             return Ok(Self { home, found: SurvivingQueues::Absent, changed_at: None });
         }
 
@@ -291,9 +291,9 @@ impl GroupRecovery {
         Ok(Self { home, found, changed_at })
     }
 
-    /// Makes an intact copy the sole voter in `epoch`, with its whole log. Blocks.
+    /// Makes an intact replica the sole voter in `epoch`, with its whole log. Blocks.
     ///
-    /// The copy moves to the epoch first, and from then on it does not run until the membership is in that epoch too.
+    /// The replica moves to the epoch first, and from then on it does not run until the membership is in that epoch too.
     /// So the membership must be recovered afterwards, and it is safe to repeat both after a crash.
     pub(crate) fn run(&self, epoch: u32, node: NodeId, addr: &Addr) -> io::Result<()> {
         let SurvivingQueues::Intact { last_term, .. } = self.found else {
@@ -327,7 +327,7 @@ impl GroupRecovery {
     }
 }
 
-/// Verifies a copy and the blobs of its checkpoint. Returns where the copy ends, and when it got its last change.
+/// Verifies a replica and the blobs of its checkpoint. Returns where the replica ends, and when it got its last change.
 fn examine(disk: &Arc<Disk>) -> io::Result<(SurvivingQueues, Option<SystemTime>)> {
     let mut stored = Stored::read(disk, StateType::of::<Skipped>())?;
     stored.check(disk)?;
@@ -337,7 +337,7 @@ fn examine(disk: &Arc<Disk>) -> io::Result<(SurvivingQueues, Option<SystemTime>)
         reader.read(*place)?;
     }
 
-    // The checkpoint can be ahead of the log, if the copy has stopped just after it has installed a snapshot.
+    // The checkpoint can be ahead of the log, if the replica has stopped just after it has installed a snapshot.
     let ends = [stored.scan.last(), stored.contents.header.applied];
     let found = match ends.into_iter().flatten().max_by_key(|last| last.index) {
         None => SurvivingQueues::Absent,

@@ -23,7 +23,7 @@ pub enum FoundError {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Status {
-    /// Whether this node knows that the cluster has a group, even if it has no copy itself.
+    /// Whether this node knows that the cluster has a group, even if it has no replica itself.
     pub is_known: bool,
     /// The node that leads, if this member has heard from it in the last few seconds.
     pub leader: Option<NodeId>,
@@ -34,7 +34,7 @@ pub struct Status {
     /// On the leader, the founders in the view that have been neither in step nor making progress for 20 s.
     #[serde(skip)]
     pub stalled: Vec<NodeId>,
-    /// The path of a copy that this node has set aside, because it has committed entries that the others have lost.
+    /// The path of a replica that this node has set aside, because it has committed entries that the others have lost.
     pub diverged: Option<String>,
     /// The node has read its directory since its start. Until then, the other fields say nothing.
     #[serde(skip)]
@@ -43,42 +43,42 @@ pub struct Status {
 
 impl Status {
     /// Clears what only a leader knows.
-    pub(crate) fn forget_copies(&mut self) {
+    pub(crate) fn forget_replicas(&mut self) {
         self.copies.clear();
         self.stalled.clear();
     }
 }
 
-/// A node that has a copy of the group, or should have one.
+/// A node that has a replica of the group, or should have one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Replica {
     /// The id of the node.
     pub node: NodeId,
     /// The address of the node, if it is known.
     pub addr: Option<Addr>,
-    /// Whether this is the copy of a founder. A lost copy that a founder has replaced by a new one is not.
+    /// Whether this is the replica of a founder. A lost replica that a founder has replaced by a new one is not.
     pub is_founder: bool,
     /// Whether it votes in a committed configuration. During a change, that is the old or the new one.
     pub votes: bool,
-    /// How far the copy is.
+    /// How far the replica is.
     pub state: ReplicaState,
 }
 
-/// How far a copy is.
+/// How far a replica is.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ReplicaState {
     /// It has all entries that were committed a moment ago.
     InStep,
     /// It receives a snapshot or older entries.
     CatchingUp,
-    /// The node does not answer or cannot keep a copy, for this reason.
+    /// The node does not answer or cannot keep a replica, for this reason.
     Missing(String),
 }
 
-/// How fast the disk under a running copy is.
+/// How fast the disk under a running replica is.
 #[derive(Clone, Debug, Default)]
 pub struct DiskSpeed {
-    /// The writes to the log since the copy was opened, each with its fsync.
+    /// The writes to the log since the replica was opened, each with its fsync.
     pub writes: Durations,
     /// What has been slow for some seconds.
     pub slowness: Option<String>,

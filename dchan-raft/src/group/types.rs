@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize, Serializer};
 
 use crate::types::runtime::Runtime;
 
-/// The tag of each node that has a copy of the group, as a voter or as a learner.
+/// The tag of each node that has a replica of the group, as a voter or as a learner.
 pub const MEMBER_TAG: &str = "dchan.replica";
 
 /// The tag with which a node announces that its member compares the contents of logs. A process has it from its start,
@@ -20,7 +20,7 @@ pub const LINEAGE_TAG: &str = "dchan.lineage";
 /// The limit for the command and the payloads of one entry together, in bytes.
 pub const MAX_ENTRY: usize = 2 << 20;
 
-/// The first bytes of each message and of the files that describe a copy: the version of the format, and the number
+/// The first bytes of each message and of the files that describe a replica: the version of the format, and the number
 /// of the group among those of its cluster.
 pub(crate) const PREFIX: [u8; 2] = [1, 0];
 
@@ -41,7 +41,7 @@ openraft::declare_raft_types!(
         AsyncRuntime = Runtime,
 );
 
-/// The id of one copy. It is random, and is lost together with the copy's vote and log.
+/// The id of one replica. It is random, and is lost together with the replica's vote and log.
 pub(crate) type MemberId = u64;
 pub(crate) type Entry = alias::EntryOf<TypeConfig>;
 pub(crate) type LogId = alias::LogIdOf<TypeConfig>;
@@ -74,7 +74,7 @@ impl GroupId {
         Self { epoch, random: 0 }
     }
 
-    /// Returns whether a node that has stored this id may have had a copy of `group`.
+    /// Returns whether a node that has stored this id may have had a replica of `group`.
     pub(crate) fn may_be(self, group: Self) -> bool {
         self == group || self == Self::unnamed(group.epoch)
     }

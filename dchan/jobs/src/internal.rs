@@ -38,7 +38,7 @@ pub use crate::{
     node::{
         local::{LocalQueues, inherit_pause},
         replicated::Replicated,
-        report::copy_rows,
+        report::replica_rows,
     },
     options::{
         limits::Limits,

@@ -325,7 +325,7 @@ pub(crate) enum Query {
         queue: Namespace,
         after: Option<JobNumber>,
     },
-    /// The leader, and how far each copy is.
+    /// The leader, and how far each replica is.
     Copies,
     /// How these jobs have ended, if they have.
     Ends(Vec<(Namespace, JobId)>),
@@ -356,7 +356,7 @@ pub(crate) enum Query {
         after: Option<JobNumber>,
         most: usize,
     },
-    /// Why this node could not keep a copy of the queues as they are now. Release 0.5 cannot decode it, nor those that
+    /// Why this node could not keep a replica of the queues as they are now. Release 0.5 cannot decode it, nor those that
     /// follow.
     WhyUnfit(NodeId),
     /// The subscriptions of a queue whose patterns follow `after`, one page at a time.
@@ -484,7 +484,7 @@ pub(crate) enum Void {
     Superseded,
 }
 
-/// The copies of the replicated queues, as their leader sees them.
+/// The replicas of the replicated queues, as their leader sees them.
 #[derive(Serialize, Deserialize)]
 pub struct Copies {
     pub leader: NodeId,

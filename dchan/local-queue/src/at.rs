@@ -128,7 +128,7 @@ async fn change_replicated(
     queue: &Namespace,
     change: &QueueChange,
 ) -> Option<(NodeId, Result<usize, QueueError>)> {
-    let leader = match client.copies().await {
+    let leader = match client.replicas().await {
         Ok(copies) => copies.leader,
         Err(error) => {
             let view = node.view().borrow().clone();
@@ -139,7 +139,7 @@ async fn change_replicated(
     let made = client.change(queue, change.clone()).await.transpose()?;
     // If the leader has changed meanwhile, the former one may not answer for its own queue.
     let leader = match made {
-        Ok(_) => client.copies().await.map_or(leader, |copies| copies.leader),
+        Ok(_) => client.replicas().await.map_or(leader, |replicas| replicas.leader),
         Err(_) => leader,
     };
     Some((leader, made.map_err(QueueError::from)))

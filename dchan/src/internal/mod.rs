@@ -12,8 +12,8 @@ pub use dchan_jobs::internal::{
 
 #[cfg(feature = "queue")]
 pub use self::queues::{
-    copies, find_job, has_replicated_queues, import, own_queues, own_statuses, queue_client,
-    read_job, unopened,
+    find_job, has_replicated_queues, import, own_queues, own_statuses, queue_client, read_job,
+    replicas, unopened,
 };
 #[cfg(all(feature = "http", feature = "queue"))]
 pub use crate::http::describe_batch;

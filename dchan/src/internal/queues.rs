@@ -5,7 +5,7 @@ use std::time::Duration;
 use dchan_core::{Headers, JobId, Namespace, NodeId, StoredMessage};
 use dchan_jobs::{
     PushError, PushOutcome, QueueError, QueueStatus, ReplicatedQueue,
-    internal::{Client, ExportedJob, FoundJob, copy_rows},
+    internal::{Client, ExportedJob, FoundJob, replica_rows},
 };
 use dchan_local_queue::QueueAt;
 
@@ -55,15 +55,15 @@ pub async fn has_replicated_queues(node: &Node) -> Result<bool, QueueError> {
     Ok(queue_client(node).is_in_use().await?)
 }
 
-/// Returns the leader of the replicated queues and their copies, or `None` if the cluster has never had such queues.
-pub async fn copies(node: &Node) -> Result<Option<(NodeId, Vec<CopyRow>)>, QueueError> {
+/// Returns the leader of the replicated queues and their replicas, or `None` if the cluster has never had such queues.
+pub async fn replicas(node: &Node) -> Result<Option<(NodeId, Vec<CopyRow>)>, QueueError> {
     let client = queue_client(node);
     if !client.is_in_use().await? {
         return Ok(None);
     }
 
-    let copies = client.copies().await?;
-    Ok(Some((copies.leader, copy_rows(copies.leader, &copies.all))))
+    let replicas = client.replicas().await?;
+    Ok(Some((replicas.leader, replica_rows(replicas.leader, &replicas.all))))
 }
 
 /// Returns a handle for a replicated queue, without creating the queue.

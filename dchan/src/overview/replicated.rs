@@ -1,6 +1,6 @@
 //! Follows the leader of the replicated queues from one snapshot to the next.
 //!
-//! Their *members* are the nodes that have a *copy*, which is a replica of all these queues. Their leader need not be
+//! Their *members* are the nodes that have a replica of all these queues. Their leader need not be
 //! that of the membership. Only the leader reports the jobs.
 
 use dchan_core::View;
@@ -11,11 +11,11 @@ use super::gather::Known;
 /// What is known of the replicated queues.
 #[derive(Debug, Default)]
 pub(super) struct Replicated {
-    /// The addresses of the nodes that have a copy.
+    /// The addresses of the nodes that have a replica.
     pub(super) members: Vec<String>,
     /// What their leader reports. `None` if no leader has answered the last question.
     pub(super) leader: Option<LeaderReport>,
-    /// The address of a leader that no majority follows, and which copies it waits for.
+    /// The address of a leader that no majority follows, and which replicas it waits for.
     pub(super) lack_of_majority: Option<(String, String)>,
     /// The last report of the queues. It is kept without a leader, so that the jobs do not vanish during an election.
     pub(super) queues: Vec<QueueReport>,
@@ -74,7 +74,7 @@ impl Replicated {
     }
 }
 
-/// Returns the addresses of the nodes that have a copy according to the view, whether or not they answer.
+/// Returns the addresses of the nodes that have a replica according to the view, whether or not they answer.
 #[cfg(feature = "queue")]
 fn listed_members(view: &View) -> Vec<String> {
     let members = view

@@ -158,7 +158,9 @@ async fn the_list_is_mended_again_if_the_correction_is_undone_before_it_is_seen(
     let addr: Addr = "a:1".parse().unwrap();
     let transport = MemoryNetwork::new(1).transport(&addr);
     let membership = Arc::new(Undoing { member: list.member(), late: Mutex::default() });
-    let node = Node::start(NodeOptions::new(addr), transport, membership.clone()).await.unwrap();
+    let node = Node::start(NodeOptions::new(addr), transport, membership.clone())
+        .await
+        .unwrap();
     let kept = node.receiver("n").await.unwrap();
     let closed = node.receiver::<u64>("n").await.unwrap().id();
     lists(&node, &[&kept]).await;

@@ -3,7 +3,7 @@
 //! A checkpoint is written under a temporary name. It is *in effect* once it has been renamed, which publishes it.
 //!
 //! A *blob* is a payload that the state refers to by number. The checkpoint does not contain its bytes, but only its
-//! *place*: where it is in the copy's other files. So those files must stay for as long as the checkpoint is used.
+//! *place*: where it is in the replica's other files. So those files must stay for as long as the checkpoint is used.
 
 use std::{
     io::{self, Read, Write},
@@ -113,7 +113,7 @@ impl Checkpoint {
         Ok(reader)
     }
 
-    /// Puts a finished checkpoint file into effect. An error stops the copy, because it is unknown then whether the old
+    /// Puts a finished checkpoint file into effect. An error stops the replica, because it is unknown then whether the old
     /// or the new checkpoint is in effect. Returns the replaced file, if that may be [freed](Self::free) in steps.
     pub(crate) fn publish(disk: &Disk, temporary: &DataFile) -> io::Result<Option<File>> {
         disk.check()?;

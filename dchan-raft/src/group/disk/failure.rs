@@ -1,4 +1,4 @@
-//! The ways in which a copy can fail, and the I/O errors that stand for them.
+//! The ways in which a replica can fail, and the I/O errors that stand for them.
 
 use std::io;
 
@@ -20,20 +20,20 @@ const UNREADABLE_CODES: &[i32] = if cfg!(windows) {
 #[error("{0}")]
 struct Unreadable(String);
 
-/// The reason why a copy cannot be used.
+/// The reason why a replica cannot be used.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Failure {
-    /// Something that was stored is missing or has changed. The copy must be replaced.
+    /// Something that was stored is missing or has changed. The replica must be replaced.
     Damaged(String),
     /// The disk has failed to read something. If it keeps failing, that is damage.
     Unreadable(String),
-    /// The copy is intact, and has committed entries that the other members have lost.
+    /// The replica is intact, and has committed entries that the other members have lost.
     Diverged,
-    /// The copy is intact, but belongs to the node with this address.
+    /// The replica is intact, but belongs to the node with this address.
     Foreign(String),
-    /// The copy is intact, but this program does not understand it.
+    /// The replica is intact, but this program does not understand it.
     Unsupported(String),
-    /// Anything else, such as a full disk. The copy is opened again later.
+    /// Anything else, such as a full disk. The replica is opened again later.
     Transient(String),
 }
 

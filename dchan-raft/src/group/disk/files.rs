@@ -1,9 +1,9 @@
-//! The directory of one copy while it is in use: its numbered files, its free space, and the tasks that work on it.
+//! The directory of one replica while it is in use: its numbered files, its free space, and the tasks that work on it.
 //!
 //! Each of these tasks is a *blocking task*: a closure that runs on a thread that may block.
 //!
-//! Whoever has the `Disk` can stop the whole copy with `stop` or `fail`. The copy's tasks watch `stopped`, and the
-//! supervisor decides by the stored `Failure` whether the copy is opened again.
+//! Whoever has the `Disk` can stop the whole replica with `stop` or `fail`. The replica's tasks watch `stopped`, and the
+//! supervisor decides by the stored `Failure` whether the replica is opened again.
 //!
 //! As the disk fills up, two limits are reached. Below the `reserve`, the disk *lacks space*, and counts as unable to
 //! take new payloads. Below the much smaller `last_reserve`, no checkpoint or file of blobs is written either, and the
@@ -43,7 +43,7 @@ const MAX_SEGMENT_SIZE: u64 = 1 << 30;
 /// The interval at which a long file is fsynced, in bytes. Much unwritten data would delay the fsyncs of the log.
 const SYNC_INTERVAL: u64 = 1 << 20;
 
-/// The directory of a copy. After its first failure, and once it is closed, all work on it fails.
+/// The directory of a replica. After its first failure, and once it is closed, all work on it fails.
 pub(crate) struct Disk {
     pub(crate) path: PathBuf,
     pub(crate) fsync: Fsync,
@@ -56,7 +56,7 @@ pub(crate) struct Disk {
     /// The free bytes at the last measurement, less those that were written since. It starts from `u64::MAX` before the
     /// first measurement, and if the system does not tell.
     free: AtomicU64,
-    /// The bytes by which the log has grown since the copy was opened.
+    /// The bytes by which the log has grown since the replica was opened.
     logged: AtomicU64,
     /// An estimate of the size of the next checkpoint, in bytes.
     next_checkpoint_size: AtomicU64,
@@ -160,7 +160,7 @@ impl Disk {
         async move { spawned.await? }
     }
 
-    /// Wraps a task so that [`close`](Self::close) waits for it, and it does not begin on a copy that has stopped.
+    /// Wraps a task so that [`close`](Self::close) waits for it, and it does not begin on a replica that has stopped.
     fn tracked<T, F>(self: &Arc<Self>, task: F) -> impl FnOnce() -> io::Result<T> + use<T, F>
     where
         F: FnOnce() -> io::Result<T>,
@@ -187,7 +187,7 @@ impl Disk {
         Some(format!("each write takes about {:.1} s", time.as_secs_f64()))
     }
 
-    /// Fails if the copy has failed or is closed. Long tasks call this between their steps.
+    /// Fails if the replica has failed or is closed. Long tasks call this between their steps.
     pub(crate) fn check(&self) -> io::Result<()> {
         if self.stopped.is_cancelled() {
             Err(Self::stopped_error())
@@ -200,14 +200,14 @@ impl Disk {
         io::Error::other("this node's copy of the replicated queues is not in use")
     }
 
-    /// Stops the copy because of an error. Only the first error is kept as its failure.
+    /// Stops the replica because of an error. Only the first error is kept as its failure.
     pub(crate) fn fail(&self, error: &io::Error) {
         self.stop(error.into());
     }
 
-    /// Stops the copy for this reason, unless it has stopped.
+    /// Stops the replica for this reason, unless it has stopped.
     pub(crate) fn stop(&self, failure: Failure) {
-        // The tasks of a copy that was closed fail as well, which is no failure of the copy.
+        // The tasks of a replica that was closed fail as well, which is no failure of the replica.
         if !self.stopped.is_cancelled() {
             self.failure.get_or_init(|| failure);
         }
@@ -316,7 +316,7 @@ impl Disk {
         let unused: Vec<_> = table.files.values().filter(|file| is_unused(file)).cloned().collect();
 
         // After a failed write, it is unknown what the files on the disk refer to, so nothing may be deleted. A task
-        // that fails stops the copy before it drops its references, which is why this check comes after the search.
+        // that fails stops the replica before it drops its references, which is why this check comes after the search.
         self.check()?;
 
         for file in &unused {

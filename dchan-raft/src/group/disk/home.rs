@@ -1,11 +1,11 @@
-//! The directory of the group on one node: what the node knows of the group, its copy, and copies that were set aside.
+//! The directory of the group on one node: what the node knows of the group, its replica, and replicas that were set aside.
 //!
-//! A copy that cannot be used any more is *set aside*: it is renamed, so that an operator can still export its jobs.
+//! A replica that cannot be used any more is *set aside*: it is renamed, so that an operator can still export its jobs.
 //! The *birth* of a group is its founding, which is decided by ballots (protocol rule 65).
 //!
 //! A group is *established* once an entry records that each founder has had an entry of it. Before that, it has no
-//! jobs, and another birth may replace it. A *recovery* (`dchan recover`) moves a copy to the cluster's next *epoch*,
-//! as its only voter. A *salvage* (`dchan salvage`) makes a new copy of what can be read of a damaged one.
+//! jobs, and another birth may replace it. A *recovery* (`dchan recover`) moves a replica to the cluster's next *epoch*,
+//! as its only voter. A *salvage* (`dchan salvage`) makes a new replica of what can be read of a damaged one.
 
 use std::{io, path::PathBuf, sync::Arc};
 
@@ -33,23 +33,23 @@ pub const DIR_NAME: &str = "replicated";
 
 /// The file with the node's [`Knowledge`].
 const KNOWLEDGE: &str = "group";
-/// The directory of the copy that is in use.
-pub(crate) const COPY: &str = "copy";
-/// A copy that is being created.
-const NEW_COPY: &str = "copy.new";
-/// A copy that is being deleted.
-const OLD_COPY: &str = "copy.old";
+/// The directory of the replica that is in use.
+pub(crate) const REPLICA: &str = "copy";
+/// A replica that is being created.
+const NEW_REPLICA: &str = "copy.new";
+/// A replica that is being deleted.
+const OLD_REPLICA: &str = "copy.old";
 
-/// The beginning of the names of the copies that have diverged.
+/// The beginning of the names of the replicas that have diverged.
 const DIVERGED: &str = "diverged-";
-/// The number of damaged copies that are kept. A failing disk can produce any number of them.
+/// The number of damaged replicas that are kept. A failing disk can produce any number of them.
 const MAX_DAMAGED: usize = 2;
 
-/// What a node knows of the group. It outlasts the node's copy. A node gets from `Promised` to `Founding` when it
-/// creates its copy during a birth.
+/// What a node knows of the group. It outlasts the node's replica. A node gets from `Promised` to `Founding` when it
+/// creates its replica during a birth.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Knowledge {
-    /// The node has promised to take part in no birth with a lower ballot. No copy has had the id `member` yet.
+    /// The node has promised to take part in no birth with a lower ballot. No replica has had the id `member` yet.
     Promised { ballot: u64, group: GroupId, member: MemberId },
     /// The node is or was a voter of a group that may not be established yet.
     Founding(GroupId),
@@ -69,10 +69,10 @@ impl Knowledge {
 pub(crate) struct Inventory {
     /// `None` if the node knows of no group.
     pub(crate) knowledge: Option<Knowledge>,
-    pub(crate) has_copy: bool,
+    pub(crate) has_replica: bool,
 }
 
-/// Why a copy is set aside.
+/// Why a replica is set aside.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Aside {
     Damaged,
@@ -103,7 +103,7 @@ impl Home {
         }
     }
 
-    /// Returns what the node knows, and whether it has a copy.
+    /// Returns what the node knows, and whether it has a replica.
     ///
     /// Damage never makes a group [known](Knowledge::Known): the group's birth may be impossible to finish, and the
     /// node would then never help to found another. If no file names the group, it is an unnamed one of the epoch
@@ -113,33 +113,33 @@ impl Home {
             return Ok(Inventory::default());
         }
 
-        // A killed process may have left a copy half created or half deleted, or a rename that is not durable yet.
+        // A killed process may have left a replica half created or half deleted, or a rename that is not durable yet.
         self.prepare()?;
         self.finish_salvage()?;
-        self.remove_dir(NEW_COPY)?;
-        self.remove_dir(OLD_COPY)?;
+        self.remove_dir(NEW_REPLICA)?;
+        self.remove_dir(OLD_REPLICA)?;
         self.fsync.dir(&self.path)?;
 
         // A file that is damaged is read as `None`, like one that is missing.
         let has_knowledge_file = fs::try_exists(&self.path.join(KNOWLEDGE))?;
         let stored = split_damage(small_file::read(&self.path, KNOWLEDGE))?.ok();
-        let has_copy = self.has_copy()?;
-        let meta = split_damage(Meta::read(&self.path.join(COPY)))?.ok();
-        let group_of_copy = meta.map(|meta| meta.group);
+        let has_replica = self.has_replica()?;
+        let meta = split_damage(Meta::read(&self.path.join(REPLICA)))?.ok();
+        let group_of_replica = meta.map(|meta| meta.group);
 
-        let knowledge = match (stored, group_of_copy) {
-            // The knowledge is lost, or a crash has come between creating the copy and storing the knowledge. A copy
+        let knowledge = match (stored, group_of_replica) {
+            // The knowledge is lost, or a crash has come between creating the replica and storing the knowledge. A replica
             // alone does not prove that its group is established.
             (None | Some(Knowledge::Promised { .. }), Some(group)) => Knowledge::Founding(group),
-            // A recovery or a salvage has given the copy another group, and was interrupted before it stored that.
+            // A recovery or a salvage has given the replica another group, and was interrupted before it stored that.
             (Some(stored), Some(group)) if stored.group() != group => Knowledge::Known(group),
-            // The copy cannot name its group, so it is taken for that of the promise.
-            (Some(Knowledge::Promised { group, .. }), None) if has_copy => {
+            // The replica cannot name its group, so it is taken for that of the promise.
+            (Some(Knowledge::Promised { group, .. }), None) if has_replica => {
                 Knowledge::Founding(group)
             }
             (Some(stored), _) => stored,
             // There are files of some group, but all that would name it are damaged.
-            (None, None) if has_knowledge_file || has_copy => {
+            (None, None) if has_knowledge_file || has_replica => {
                 Knowledge::Founding(GroupId::unnamed(epoch))
             }
             (None, None) => return Ok(Inventory::default()),
@@ -148,15 +148,15 @@ impl Home {
         if stored != Some(knowledge) {
             self.store(knowledge)?;
         }
-        Ok(Inventory { knowledge: Some(knowledge), has_copy })
+        Ok(Inventory { knowledge: Some(knowledge), has_replica })
     }
 
-    /// Puts the new copy of a salvage in place, if the salvage was interrupted after it had set the old copy aside.
+    /// Puts the new replica of a salvage in place, if the salvage was interrupted after it had set the old replica aside.
     fn finish_salvage(&self) -> io::Result<()> {
-        // Only a salvage creates a copy with a checkpoint, and publishes that last.
-        let is_salvaged = fs::try_exists(&self.path.join(NEW_COPY).join(checkpoint::NAME))?;
-        if is_salvaged && !self.has_copy()? {
-            self.rename(NEW_COPY, COPY)?;
+        // Only a salvage creates a replica with a checkpoint, and publishes that last.
+        let is_salvaged = fs::try_exists(&self.path.join(NEW_REPLICA).join(checkpoint::NAME))?;
+        if is_salvaged && !self.has_replica()? {
+            self.rename(NEW_REPLICA, REPLICA)?;
         }
         Ok(())
     }
@@ -166,36 +166,36 @@ impl Home {
         small_file::write(&self.path, KNOWLEDGE, &knowledge, self.fsync)
     }
 
-    pub(crate) fn has_copy(&self) -> io::Result<bool> {
-        fs::try_exists(&self.path.join(COPY))
+    pub(crate) fn has_replica(&self) -> io::Result<bool> {
+        fs::try_exists(&self.path.join(REPLICA))
     }
 
-    /// Returns the directory of the copy, for one period of use.
+    /// Returns the directory of the replica, for one period of use.
     pub(crate) fn disk(&self) -> Arc<Disk> {
-        Disk::new(self.path.join(COPY), self.fsync, self.segment_size)
+        Disk::new(self.path.join(REPLICA), self.fsync, self.segment_size)
     }
 
-    /// Creates a copy atomically. `fill` writes its files.
-    pub(crate) fn create_copy(
+    /// Creates a replica atomically. `fill` writes its files.
+    pub(crate) fn create_replica(
         &self,
         fill: impl FnOnce(&Arc<Disk>) -> io::Result<()>,
     ) -> io::Result<()> {
         self.prepare()?;
-        self.remove_dir(NEW_COPY)?;
+        self.remove_dir(NEW_REPLICA)?;
 
-        let new = self.path.join(NEW_COPY);
+        let new = self.path.join(NEW_REPLICA);
         fs::create_dir(&new)?;
         fill(&Disk::new(new.clone(), self.fsync, self.segment_size))?;
-        self.rename(NEW_COPY, COPY)
+        self.rename(NEW_REPLICA, REPLICA)
     }
 
-    /// Deletes the copy atomically.
-    pub(crate) fn remove_copy(&self) -> io::Result<()> {
-        self.rename(COPY, OLD_COPY)?;
-        self.remove_dir(OLD_COPY)
+    /// Deletes the replica atomically.
+    pub(crate) fn remove_replica(&self) -> io::Result<()> {
+        self.rename(REPLICA, OLD_REPLICA)?;
+        self.remove_dir(OLD_REPLICA)
     }
 
-    /// Moves the copy out of the way, and returns its new path. Deletes the oldest damaged copies. Those that were set
+    /// Moves the replica out of the way, and returns its new path. Deletes the oldest damaged replicas. Those that were set
     /// aside for other reasons are never deleted, as they may have jobs that exist nowhere else.
     pub(crate) fn set_aside(&self, reason: Aside) -> io::Result<PathBuf> {
         let (prefix, max_kept) = match reason {
@@ -208,11 +208,11 @@ impl Home {
         let number = earlier.last().map_or(1, |last| u64::from(*last) + 1);
         let name = format!("{prefix}{number}");
 
-        // An operator may have removed a damaged copy already.
-        if self.has_copy()? {
-            self.rename(COPY, &name)?;
+        // An operator may have removed a damaged replica already.
+        if self.has_replica()? {
+            self.rename(REPLICA, &name)?;
 
-            // The copy that was just renamed is one of those that are kept.
+            // The replica that was just renamed is one of those that are kept.
             for old_number in earlier.iter().rev().skip(max_kept - 1) {
                 let old = format!("{prefix}{old_number}");
                 self.remove_dir(&old)?;
@@ -223,7 +223,7 @@ impl Home {
         Ok(self.path.join(name))
     }
 
-    /// Returns the numbers of the copies that were set aside under this prefix, in ascending order.
+    /// Returns the numbers of the replicas that were set aside under this prefix, in ascending order.
     fn numbers_with_prefix(&self, prefix: &str) -> io::Result<Vec<u32>> {
         let names = fs::names(&self.path)?;
         let mut numbers: Vec<_> = names
@@ -234,7 +234,7 @@ impl Home {
         Ok(numbers)
     }
 
-    /// Returns the path of a copy that was set aside because it has diverged, and that no operator has removed yet.
+    /// Returns the path of a replica that was set aside because it has diverged, and that no operator has removed yet.
     pub(crate) fn find_diverged(&self) -> io::Result<Option<PathBuf>> {
         if !fs::try_exists(&self.path)? {
             return Ok(None);

@@ -1,6 +1,6 @@
 //! The files of a member, as docs/internals/files.md describes them. Everything here blocks, except [`Disk::run`].
 //!
-//! - A *copy* is one member's replica of the group: a log, and a checkpoint of the state after some entry.
+//! - A *replica* is what one member stores: a log, and a checkpoint of the state after some entry.
 //! - The log is a chain of files, its *segments*, which consist of records.
 //! - A *blob* is a payload that the state refers to by number. It stays in the segment in which it has arrived, until a
 //!   compaction moves it to a file that has only blobs.

@@ -23,7 +23,7 @@ const HEADER_LEN: usize = 8;
 
 const META: &str = "meta";
 
-/// The identity of a copy, and the beginning of its log.
+/// The identity of a replica, and the beginning of its log.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Meta {
     pub(crate) group: GroupId,

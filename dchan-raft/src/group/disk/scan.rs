@@ -1,4 +1,4 @@
-//! Reads the log of a copy from its first segment to its end, and changes nothing.
+//! Reads the log of a replica from its first segment to its end, and changes nothing.
 //!
 //! A crash can tear the last records, which is harmless if they were never fsynced. The *mark*, a file of its own, says
 //! how far the log was fsynced. So a log that ends before the mark is *damaged*. An entry's *slot* says where its
@@ -19,7 +19,7 @@ use crate::group::{clock::Reading, types::LogId};
 /// In how many parts a full segment is read.
 const WINDOWS_PER_SEGMENT: u64 = 64;
 
-/// The log of a copy, up to its first record that is not intact.
+/// The log of a replica, up to its first record that is not intact.
 pub(crate) struct Scan {
     /// The content of the file `meta`, but with the latest vote in the log.
     pub(crate) meta: Meta,

@@ -5,7 +5,7 @@
 //! group's time together with this machine's wall clock, from which a restarted member works out the group's time.
 //!
 //! The file has two *slots*, which are written alternately, so that a torn write leaves the previous mark intact. The
-//! first half of a slot has the mark. The second half has the id of the last entry that the copy knows as committed,
+//! first half of a slot has the mark. The second half has the id of the last entry that the replica knows as committed,
 //! which only a leader that has lost entries contradicts (protocol rule 81).
 
 use std::{io, path::Path};
@@ -72,7 +72,7 @@ impl Position {
 }
 
 impl Mark {
-    /// Reads the latest intact mark of a copy.
+    /// Reads the latest intact mark of a replica.
     pub(crate) fn read(dir: &Path) -> io::Result<Self> {
         let latest = read_slots::<Self>(dir, 0)?.into_iter().max_by_key(|mark| mark.sequence);
         latest.ok_or_else(|| damaged(format!("{NAME}: no checksum matches")))
@@ -155,7 +155,7 @@ impl Watermark {
     }
 }
 
-/// Reads the last entry that a copy has recorded as committed.
+/// Reads the last entry that a replica has recorded as committed.
 pub(crate) fn read_committed(dir: &Path) -> io::Result<Option<LogId>> {
     Ok(read_slots(dir, COMMITTED_AT)?.into_iter().max())
 }

@@ -187,7 +187,7 @@ impl LogWriter {
             self.handle.set_len(end)?;
         }
 
-        // The record may be on the disk after a failure too, so the file that it names must stay. Stopping the copy
+        // The record may be on the disk after a failure too, so the file that it names must stay. Stopping the replica
         // before `next` is dropped keeps that file from being deleted.
         self.write_buffer(end).inspect_err(|error| self.disk.fail(error))?;
 
@@ -219,7 +219,7 @@ impl LogWriter {
         Ok(())
     }
 
-    /// Moves the copy to another epoch. All records must have been flushed.
+    /// Moves the replica to another epoch. All records must have been flushed.
     pub(crate) fn set_epoch(&mut self, epoch: u32) -> io::Result<()> {
         self.meta.group.epoch = epoch;
         self.meta.write(&self.disk)

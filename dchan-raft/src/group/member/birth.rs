@@ -2,15 +2,15 @@
 //!
 //! 1. A founder surveys all founders and all other nodes with a data directory. None of them may know a group.
 //! 2. It *binds* itself, and then the others: each stores the promise to take part in no birth with a lower ballot.
-//! 3. If its own promise is still for this birth, it creates the first copy. That decides the birth.
-//! 4. All founders are the group's *first voters*. The others create their copies as soon as a member addresses them.
+//! 3. If its own promise is still for this birth, it creates the first replica. That decides the birth.
+//! 4. All founders are the group's *first voters*. The others create their replicas as soon as a member addresses them.
 //!
 //! Of two founders that try at once, each binds itself before it asks the other, so at most one gets to step 3. A
 //! founder that is killed before step 3 leaves only promises behind, which the next ballot replaces.
 //!
 //! A node's `Standing` in a survey is `Free` if it knows no group, although it may have made a promise. It is
-//! `Founding` if it has had a first voter's copy, and its birth is then *unfinished*. It is `Known` once the node has
-//! stored that the group exists, which the leader does before it takes any job. A copy is *blank* until it has had an
+//! `Founding` if it has had a first voter's replica, and its birth is then *unfinished*. It is `Known` once the node has
+//! stored that the group exists, which the leader does before it takes any job. A replica is *blank* until it has had an
 //! entry of a leader.
 //!
 //! All of that holds for one *epoch*: a number in the cluster's view, which each `dchan recover` raises.
@@ -69,7 +69,7 @@ struct Surveyed {
 enum Survey {
     /// A participant knows a group, and this node has learned of it.
     GroupExists,
-    /// Nobody knows a group. These are the participants that can keep a copy, this node first.
+    /// Nobody knows a group. These are the participants that can keep a replica, this node first.
     NoGroup(Vec<Surveyed>),
 }
 
@@ -87,8 +87,8 @@ impl Surveyed {
         matches!(self.report.standing, Standing::Founding { .. })
     }
 
-    /// Whether the node's copy from such a birth is damaged or gone.
-    fn has_lost_copy(&self) -> bool {
+    /// Whether the node's replica from such a birth is damaged or gone.
+    fn has_lost_replica(&self) -> bool {
         self.is_founding() && matches!(self.report.copy, CopyState::Unusable | CopyState::Absent)
     }
 
@@ -147,7 +147,7 @@ async fn keep_attempting(
 /// Goes through the steps of a birth once. Also succeeds if a group exists, or if an earlier birth is left to finish.
 async fn attempt(engine: &Engine, began: Instant) -> Result<(), AttemptError> {
     let epoch = engine.epoch();
-    // No birth is needed if this node knows a group, or if another node announces a copy with its tag.
+    // No birth is needed if this node knows a group, or if another node announces a replica with its tag.
     let is_known =
         matches!(engine.report().standing, Standing::Known(group) if group.epoch == epoch);
     if is_known || !engine.tagged_nodes().is_empty() {
@@ -161,7 +161,7 @@ async fn attempt(engine: &Engine, began: Instant) -> Result<(), AttemptError> {
 
     if surveyed.iter().any(Surveyed::is_founding) {
         // An earlier birth is not finished. The first survey may have reached its founder just before that created the
-        // first copy, so only a second survey shows whether that birth may be replaced.
+        // first replica, so only a second survey shows whether that birth may be replaced.
         let Survey::NoGroup(again) = survey(engine, &participants, epoch, began).await? else {
             return Ok(());
         };
@@ -319,7 +319,7 @@ fn must_keep_birth(surveyed: &[Surveyed]) -> bool {
     let has_free_founder = surveyed.iter().any(|node| {
         node.participant.is_founder && matches!(node.report.standing, Standing::Free { .. })
     });
-    // No job is stored before each founder has had an entry. So a node that has only promised, or whose copy is blank,
+    // No job is stored before each founder has had an entry. So a node that has only promised, or whose replica is blank,
     // shows that the birth has stored no jobs.
     let has_no_jobs = surveyed.iter().any(|node| {
         matches!(
@@ -334,10 +334,10 @@ fn must_keep_birth(surveyed: &[Surveyed]) -> bool {
         };
         match node.report.copy {
             CopyState::Unusable => !has_no_jobs,
-            // A node whose copy is gone has nothing that a new birth could destroy. It prevents a new birth only if no
+            // A node whose replica is gone has nothing that a new birth could destroy. It prevents a new birth only if no
             // founder is free, so that a sole founder reports its loss.
             CopyState::Absent => !has_no_jobs && !has_free_founder,
-            // A copy that is not blank has had a leader. One that is not open is never reported as blank.
+            // A replica that is not blank has had a leader. One that is not open is never reported as blank.
             CopyState::Running | CopyState::Unavailable => {
                 !is_blank || has_majority(surveyed, voters)
             }
@@ -345,22 +345,22 @@ fn must_keep_birth(surveyed: &[Surveyed]) -> bool {
     })
 }
 
-/// Fails if a birth that must not be replaced has lost so many copies that the others cannot elect a leader.
+/// Fails if a birth that must not be replaced has lost so many replicas that the others cannot elect a leader.
 fn check_majority(surveyed: &[Surveyed]) -> Result<(), FoundError> {
     let may_elect = surveyed.iter().any(|node| match &node.report.standing {
-        // A copy that is not open does not name the voters, so their majority cannot be ruled out.
+        // A replica that is not open does not name the voters, so their majority cannot be ruled out.
         Standing::Founding { .. } if node.report.copy == CopyState::Unavailable => true,
         Standing::Founding { voters, .. } => has_majority(surveyed, voters),
         _ => false,
     });
-    let lost = list_addrs(surveyed, Surveyed::has_lost_copy);
+    let lost = list_addrs(surveyed, Surveyed::has_lost_replica);
     if may_elect || lost.is_empty() {
         return Ok(());
     }
 
-    // In two cases, the fault of a node has better advice than the error below. This node may have lost its own copy.
-    // Or a copy cannot name its group: it may be an old one full of jobs, and its fault tells how to save them.
-    let has_own_fault = surveyed.first().is_some_and(Surveyed::has_lost_copy);
+    // In two cases, the fault of a node has better advice than the error below. This node may have lost its own replica.
+    // Or a replica cannot name its group: it may be an old one full of jobs, and its fault tells how to save them.
+    let has_own_fault = surveyed.first().is_some_and(Surveyed::has_lost_replica);
     let mut groups = surveyed.iter().filter_map(|node| node.report.standing.group());
     let has_unnamed_group = groups.any(|group| group == GroupId::unnamed(group.epoch));
     if has_own_fault || has_unnamed_group {
@@ -383,7 +383,7 @@ fn list_addrs(surveyed: &[Surveyed], is_included: fn(&Surveyed) -> bool) -> Stri
     addrs.join(", ")
 }
 
-/// Returns whether most of these voters still exist: a node runs that copy, or is ready to create it.
+/// Returns whether most of these voters still exist: a node runs that replica, or is ready to create it.
 fn has_majority(surveyed: &[Surveyed], voters: &[MemberId]) -> bool {
     let existing = voters
         .iter()
@@ -426,7 +426,7 @@ async fn bind(
     Ok(voters)
 }
 
-/// Has the other first voters create their copies, and stands for election. This only saves time: all of it also
+/// Has the other first voters create their replicas, and stands for election. This only saves time: all of it also
 /// happens by itself later, so errors are merely logged.
 async fn announce(engine: &Engine, group: GroupId, voters: &BTreeMap<MemberId, Host>) {
     let within = engine.timing.election_max;

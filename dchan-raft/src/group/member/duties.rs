@@ -1,11 +1,11 @@
 //! What the leader does besides replication: it opens its term for writes, and makes the members follow the founders.
 //!
-//! The leader works in *rounds*. In each, it finds out what copy each founder has, publishes that, and takes at most
-//! one step towards a configuration whose voters are exactly those copies (protocol rule 66). A copy is *in step* if it
+//! The leader works in *rounds*. In each, it finds out what replica each founder has, publishes that, and takes at most
+//! one step towards a configuration whose voters are exactly those replicas (protocol rule 66). A replica is *in step* if it
 //! has all entries that were committed at the end of the previous round.
 //!
-//! A round *invites* a founder without a usable copy, which makes that node create an empty one. It *dismisses* a node
-//! that has a copy but is no member any more, which makes that node give the copy up. A copy has *diverged* if it has
+//! A round *invites* a founder without a usable replica, which makes that node create an empty one. It *dismisses* a node
+//! that has a replica but is no member any more, which makes that node give the replica up. A replica has *diverged* if it has
 //! entries that Raft would never drop and that the leader lacks. That happens if other founders were started from older
 //! files, such as a backup.
 
@@ -37,13 +37,13 @@ use crate::group::{
 /// A leader hands over if its writes are so many times slower than those of a majority.
 const HANDOVER_SLOWDOWN: u32 = 3;
 
-/// Why a copy is missing, if no more is known.
+/// Why a replica is missing, if no more is known.
 const SILENT: &str = "it does not answer";
 
 /// When the next round should follow.
 #[derive(Clone, Copy)]
 enum NextRound {
-    /// The configuration has just changed or a copy is catching up, so the next step may be possible in a moment.
+    /// The configuration has just changed or a replica is catching up, so the next step may be possible in a moment.
     Soon,
     Later,
 }
@@ -73,7 +73,7 @@ pub(super) async fn run(engine: &Engine, running: &Running, term: &Arc<Leadershi
             let next_round = tokio::select! {
                 biased;
                 next_round = duties.round() => next_round,
-                never = report_missing_copies(engine, running) => match never {},
+                never = report_missing_replicas(engine, running) => match never {},
             };
             tokio::select! {
                 biased;
@@ -88,9 +88,9 @@ pub(super) async fn run(engine: &Engine, running: &Running, term: &Arc<Leadershi
     never
 }
 
-/// Keeps the published copies true during a round, which can wait for seconds on a slow disk or node. An operator who
-/// sees all copies in step may destroy one.
-async fn report_missing_copies(engine: &Engine, running: &Running) -> Infallible {
+/// Keeps the published replicas true during a round, which can wait for seconds on a slow disk or node. An operator who
+/// sees all replicas in step may destroy one.
+async fn report_missing_replicas(engine: &Engine, running: &Running) -> Infallible {
     loop {
         engine.timers.sleep(engine.timing.heartbeat).await;
         publish_again(engine, running);
@@ -98,32 +98,32 @@ async fn report_missing_copies(engine: &Engine, running: &Running) -> Infallible
 }
 
 fn publish_again(engine: &Engine, running: &Running) {
-    let copies = engine.status.borrow().copies.clone();
-    publish(engine, running, copies);
+    let replicas = engine.status.borrow().copies.clone();
+    publish(engine, running, replicas);
 }
 
-/// Publishes the copies. Those that were in step, and have stopped answering or run out of space since, are missing.
-fn publish(engine: &Engine, running: &Running, mut copies: Vec<Replica>) {
+/// Publishes the replicas. Those that were in step, and have stopped answering or run out of space since, are missing.
+fn publish(engine: &Engine, running: &Running, mut replicas: Vec<Replica>) {
     let members = running.members();
     let own_node = members.get_node(&running.store.member).map(Host::id);
 
-    for copy in &mut copies {
-        if copy.state != ReplicaState::InStep || Some(copy.node) == own_node {
+    for replica in &mut replicas {
+        if replica.state != ReplicaState::InStep || Some(replica.node) == own_node {
             continue;
         }
-        let answering =
-            members_on(&members, copy.node).find_map(|member| running.followers.answering(member));
+        let answering = members_on(&members, replica.node)
+            .find_map(|member| running.followers.answering(member));
         match answering {
-            None => copy.state = ReplicaState::Missing(SILENT.into()),
-            Some(follower) if follower.is_full() => copy.state = without_space(&follower),
+            None => replica.state = ReplicaState::Missing(SILENT.into()),
+            Some(follower) if follower.is_full() => replica.state = without_space(&follower),
             Some(_) => {}
         }
     }
 
-    engine.update_status(|status| status.copies = copies);
+    engine.update_status(|status| status.copies = replicas);
 }
 
-/// Returns the state of a copy whose disk is full.
+/// Returns the state of a replica whose disk is full.
 fn without_space(follower: &Follower) -> ReplicaState {
     ReplicaState::Missing(follower.describe_lack("the node"))
 }
@@ -177,13 +177,13 @@ async fn has_each_founder_an_entry(engine: &Engine, running: &Running, term: &Le
 }
 
 /// Returns the members on a node: voters first, and then learners, which openraft calls non-write voters. A node has
-/// two while a new copy replaces a lost one.
+/// two while a new replica replaces a lost one.
 fn members_on(members: &StoredMembership, node: NodeId) -> impl Iterator<Item = MemberId> {
     let all = members.voter_ids().chain(members.membership().non_write_voter_ids());
     all.filter(move |member| members.get_node(member).is_some_and(|host| host.id() == node))
 }
 
-/// What a round has found out about the copy of one founder.
+/// What a round has found out about the replica of one founder.
 struct Finding {
     /// The member on the founder's node. If the node cannot tell, this is from the configuration.
     member: Option<MemberId>,
@@ -215,7 +215,7 @@ struct Duties<'a> {
 }
 
 impl Duties<'_> {
-    /// Publishes the state of the copies, and takes one step towards the configuration that the founders call for.
+    /// Publishes the state of the replicas, and takes one step towards the configuration that the founders call for.
     async fn round(&mut self) -> NextRound {
         self.hand_over_if_unfit().await;
 
@@ -232,7 +232,7 @@ impl Duties<'_> {
         let mut seats = Vec::new();
         for (founder, finding) in founders.iter().zip(&mut findings) {
             seats.push(finding.seat(founder));
-            // This turns a copy that is catching up into a missing one, if it has made no progress for long.
+            // This turns a replica that is catching up into a missing one, if it has made no progress for long.
             self.stalls.observe(
                 founder,
                 finding.member,
@@ -247,9 +247,10 @@ impl Duties<'_> {
         let (members, committed_members) = self.running.metrics(|metrics| {
             (metrics.membership_config.clone(), metrics.committed_membership_config.clone())
         });
-        let copies = self.describe_copies(&seats, findings, &members, &committed_members);
-        let is_catching_up = copies.iter().any(|copy| copy.state == ReplicaState::CatchingUp);
-        publish(self.engine, self.running, copies);
+        let replicas = self.describe_replicas(&seats, findings, &members, &committed_members);
+        let is_catching_up =
+            replicas.iter().any(|replica| replica.state == ReplicaState::CatchingUp);
+        publish(self.engine, self.running, replicas);
 
         // Raft allows one change at a time, and only by a leader that has committed an entry of its own term.
         let may_change = members.log_id() == committed_members.log_id()
@@ -348,7 +349,7 @@ impl Duties<'_> {
         }
     }
 
-    /// Finds the member of a founder. Invites the founder if it has no usable copy, and stops its copy if that has
+    /// Finds the member of a founder. Invites the founder if it has no usable replica, and stops its replica if that has
     /// diverged.
     async fn examine_or_invite(&self, founder: &Founder) -> Finding {
         // A member that answers the leader's replication needs no further request.
@@ -359,7 +360,7 @@ impl Duties<'_> {
             }
         }
 
-        // An invitation makes the founder give up its copy, so that must not be shown as in step any longer.
+        // An invitation makes the founder give up its replica, so that must not be shown as in step any longer.
         publish_again(self.engine, self.running);
 
         let configured = members_on(&members, founder.id).next();
@@ -368,7 +369,7 @@ impl Duties<'_> {
     }
 
     /// Turns the answer of a founder into a finding. `configured` is the founder's member in the configuration. The
-    /// finding keeps that member unless the answer shows that its copy is gone.
+    /// finding keeps that member unless the answer shows that its replica is gone.
     fn interpret(
         &self,
         answer: Result<Report, AskError>,
@@ -388,7 +389,7 @@ impl Duties<'_> {
         };
 
         if self.is_ours(&report) {
-            // A node of a recent release notices by itself that it has another node's copy, unless that copy is empty.
+            // A node of a recent release notices by itself that it has another node's replica, unless that replica is empty.
             if self.is_elsewhere(report.member, founder.id) {
                 let reason = "it has the copy of another node: stop it, and move its directory `replicated` away";
                 return Finding::missing(None, reason.into());
@@ -404,7 +405,7 @@ impl Duties<'_> {
         Finding::missing(None, reason)
     }
 
-    /// Returns whether a node runs a copy of this leader's group.
+    /// Returns whether a node runs a replica of this leader's group.
     fn is_ours(&self, report: &Report) -> bool {
         report.copy == CopyState::Running
             && report.standing.group() == Some(self.running.store.group)
@@ -416,7 +417,7 @@ impl Duties<'_> {
         member != self.term.me() && host.is_some_and(|host| host != node)
     }
 
-    /// Asks a founder for its report. If it has no usable copy, invites it and returns its report after that.
+    /// Asks a founder for its report. If it has no usable replica, invites it and returns its report after that.
     async fn survey_or_invite(&self, node: NodeId) -> Result<Report, AskError> {
         let report = self.ask_for_report(node, Request::Survey).await?;
         let needed_version = self.running.store.applied.lock().state.version_any();
@@ -427,13 +428,13 @@ impl Duties<'_> {
         }
         self.stop_if_diverged(node, &report).await?;
 
-        let needs_copy = !self.is_ours(&report) && report.copy != CopyState::Unavailable;
-        if !needs_copy || !self.term.has_lease() {
+        let needs_replica = !self.is_ours(&report) && report.copy != CopyState::Unavailable;
+        if !needs_replica || !self.term.has_lease() {
             return Ok(report);
         }
 
-        // The invitation makes the node give up a damaged copy. That is safe only if this leader has a majority without
-        // that copy.
+        // The invitation makes the node give up a damaged replica. That is safe only if this leader has a majority without
+        // that replica.
         let confirmed = self.term.confirm().await;
         if confirmed.is_err() {
             return Ok(report);
@@ -441,8 +442,8 @@ impl Duties<'_> {
         self.ask_for_report(node, Request::Invite(self.running.store.group)).await
     }
 
-    /// Stops the copy that a node has reported, if it has entries which this leader lacks. The node then keeps its
-    /// files when it is invited or dismissed. An error means that the copy may have such entries.
+    /// Stops the replica that a node has reported, if it has entries which this leader lacks. The node then keeps its
+    /// files when it is invited or dismissed. An error means that the replica may have such entries.
     async fn stop_if_diverged(&self, node: NodeId, report: &Report) -> Result<(), AskError> {
         if !self.is_ours(report) {
             return Ok(());
@@ -460,7 +461,7 @@ impl Duties<'_> {
             return Ok(());
         }
 
-        // Raft allows a deposed leader to lack entries, so only a leader that still has its majority stops the copy.
+        // Raft allows a deposed leader to lack entries, so only a leader that still has its majority stops the replica.
         let confirmed = self.term.confirm().await;
         if confirmed.is_ok() {
             self.ask_member(node, report.member, Rpc::Diverged).await?;
@@ -490,8 +491,8 @@ impl Duties<'_> {
         ask(&self.engine.node, node, &request, timing.election_max, timing.request).await
     }
 
-    /// Describes the copies of the founders, and then the other members.
-    fn describe_copies(
+    /// Describes the replicas of the founders, and then the other members.
+    fn describe_replicas(
         &self,
         seats: &[Seat],
         findings: Vec<Finding>,
@@ -499,9 +500,9 @@ impl Duties<'_> {
         committed_members: &StoredMembership,
     ) -> Vec<Replica> {
         let votes = |member: MemberId| committed_members.voter_ids().any(|voter| voter == member);
-        let mut copies = Vec::new();
+        let mut replicas = Vec::new();
         for (seat, finding) in seats.iter().zip(findings) {
-            copies.push(Replica {
+            replicas.push(Replica {
                 node: seat.host.id(),
                 addr: seat.host.addr.parse().ok(),
                 is_founder: true,
@@ -518,7 +519,7 @@ impl Duties<'_> {
                 continue;
             }
 
-            // A member at a founder that is not the founder's present copy is a lost one. The address is compared too,
+            // A member at a founder that is not the founder's present replica is a lost one. The address is compared too,
             // because a founder that has lost its whole disk returns with a new id.
             let is_lost = seats
                 .iter()
@@ -528,7 +529,7 @@ impl Duties<'_> {
             } else {
                 self.state_of(member).unwrap_or_else(|| ReplicaState::Missing(SILENT.into()))
             };
-            copies.push(Replica {
+            replicas.push(Replica {
                 node: host.id(),
                 addr: host.addr.parse().ok(),
                 is_founder: false,
@@ -536,7 +537,7 @@ impl Duties<'_> {
                 state,
             });
         }
-        copies
+        replicas
     }
 
     /// Takes a step. A step that fails is not repeated here, because the next round decides afresh.
@@ -582,7 +583,7 @@ impl Duties<'_> {
         }
     }
 
-    /// Tells the nodes that still have a copy, but are no members, that their copies are not needed.
+    /// Tells the nodes that still have a replica, but are no members, that their replicas are not needed.
     async fn dismiss_others(&self, members: &StoredMembership) {
         let mut others = self.engine.tagged_nodes();
         others.retain(|(node, group)| {
@@ -596,7 +597,7 @@ impl Duties<'_> {
             return;
         };
 
-        // The nodes delete their copies, which a deposed leader with an outdated configuration must not cause.
+        // The nodes delete their replicas, which a deposed leader with an outdated configuration must not cause.
         let confirmed = self.term.confirm().await;
         if confirmed.is_err() {
             return;
@@ -610,11 +611,11 @@ impl Duties<'_> {
         }
     }
 
-    /// Tells one node that the configuration in the entry `since` does not need its copy. Stops the copy instead if it
+    /// Tells one node that the configuration in the entry `since` does not need its replica. Stops the replica instead if it
     /// has diverged.
     async fn dismiss(&self, node: NodeId, since: LogId) -> Result<Report, AskError> {
         // If this leader was started from older files, the node may have been a founder after those, and may have jobs
-        // that nobody else has. So its copy is compared first.
+        // that nobody else has. So its replica is compared first.
         let report = self.ask_for_report(node, Request::Survey).await?;
         self.stop_if_diverged(node, &report).await?;
 

@@ -1,7 +1,7 @@
 //! The state that the tasks of a member and its handles share, and the orders with which they ask the supervisor to
 //! act.
 //!
-//! The *supervisor* is the task that creates, opens and removes this node's *copy*, its replica of the group. The
+//! The *supervisor* is the task that creates, opens and removes this node's replica of the group. The
 //! *birth* of a group is its founding, and its *first voters* are the founders of that moment. The *epoch* is a number
 //! in the cluster's view, which each `dchan recover` raises.
 
@@ -44,7 +44,7 @@ use crate::{
 /// The number of orders that can wait for the supervisor.
 const MAX_ORDERS: usize = 16;
 
-/// The shared state of one node's member. It outlasts the copies that the supervisor opens and closes.
+/// The shared state of one node's member. It outlasts the replicas that the supervisor opens and closes.
 pub(crate) struct Engine {
     pub(super) node: Node,
     pub(super) timing: Timing,
@@ -55,9 +55,9 @@ pub(crate) struct Engine {
     pub(crate) status: watch::Sender<Status>,
     /// What the supervisor has published last.
     pub(super) report: Mutex<Report>,
-    /// The copy, while it runs. Only the supervisor sets this.
+    /// The replica, while it runs. Only the supervisor sets this.
     pub(super) running: Mutex<Option<Arc<Running>>>,
-    /// The state of the running copy, or of the last one.
+    /// The state of the running replica, or of the last one.
     pub(super) applied: Mutex<Arc<Mutex<Applied>>>,
     orders: mpsc::Sender<(Order, Reply)>,
     /// The term that [`lead`](Self::lead) has not returned yet.
@@ -76,13 +76,13 @@ pub(crate) struct Engine {
 pub(crate) enum Order {
     /// Stores the promise to take part in no birth with a lower ballot.
     Bind(Bind),
-    /// Creates the first copy of a group, if this node's promise is still for that group.
+    /// Creates the first replica of a group, if this node's promise is still for that group.
     Begin { group: GroupId, voters: BTreeMap<MemberId, Host> },
-    /// Creates the copy of a first voter, whom another member has addressed.
+    /// Creates the replica of a first voter, whom another member has addressed.
     Adopt { group: GroupId, member: MemberId },
-    /// Creates an empty copy for the leader to fill, in place of a copy that cannot be used.
+    /// Creates an empty replica for the leader to fill, in place of a replica that cannot be used.
     Invite(GroupId),
-    /// Gives up the copy, because the committed configuration in the entry `since` does not need it.
+    /// Gives up the replica, because the committed configuration in the entry `since` does not need it.
     Dismiss { group: GroupId, since: LogId },
     /// Stores that a group exists.
     Learn(GroupId),
@@ -159,7 +159,7 @@ impl Engine {
         self.applied.lock().clone()
     }
 
-    /// Frees the state of a copy that has stopped.
+    /// Frees the state of a replica that has stopped.
     pub(super) fn forget_state(&self) {
         // The old state may be large, so it is dropped only after the lock is released.
         let _previous = std::mem::replace(&mut *self.applied.lock(), empty_state(self.state_type));
@@ -217,7 +217,7 @@ impl Engine {
     pub(super) fn report(&self) -> Report {
         let mut report = self.report.lock().clone();
 
-        // A copy gets its first entries without the supervisor, so these two fields come from the copy itself.
+        // A replica gets its first entries without the supervisor, so these two fields come from the replica itself.
         if let Standing::Founding { is_blank, voters, .. } = &mut report.standing
             && let Some(running) = self.running()
         {
@@ -240,7 +240,7 @@ impl Engine {
         epoch_of(&self.node.view().borrow())
     }
 
-    /// Returns the other nodes whose tags say that they have a copy in the present epoch, each with its copy's group.
+    /// Returns the other nodes whose tags say that they have a replica in the present epoch, each with its replica's group.
     pub(super) fn tagged_nodes(&self) -> Vec<(NodeId, GroupId)> {
         let view = self.node.view().borrow().clone();
         let epoch = epoch_of(&view);

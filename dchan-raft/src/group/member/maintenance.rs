@@ -1,4 +1,4 @@
-//! What each member does for its copy: it records commits, takes checkpoints, purges the log, deletes files, and
+//! What each member does for its replica: it records commits, takes checkpoints, purges the log, deletes files, and
 //! verifies blobs.
 //!
 //! - A *checkpoint* is a file with the whole state after some entry. The entries up to there can then be *purged*.
@@ -43,7 +43,7 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// After a failed checkpoint, the next one waits for so many times the duration of the failed one.
 const FAILED_CHECKPOINT_BACKOFF: u32 = 4;
 
-/// Runs for as long as the copy does. An error stops the copy.
+/// Runs for as long as the replica does. An error stops the replica.
 pub(super) async fn run(running: &Running, timers: &Timers) -> Infallible {
     let mut compactor =
         Compactor { running, timers, busy_at: Instant::now(), backlog_then: 0, has_failed: false };
@@ -125,8 +125,8 @@ async fn report_disk(disk: &Disk, timers: &Timers) -> Infallible {
     }
 }
 
-/// Verifies all blobs after each start and once a day, so that a damaged copy is replaced while the others are intact.
-/// A wrong checksum is returned as an error, which stops the copy.
+/// Verifies all blobs after each start and once a day, so that a damaged replica is replaced while the others are intact.
+/// A wrong checksum is returned as an error, which stops the replica.
 async fn scrub(running: &Running, timers: &Timers) -> io::Result<Infallible> {
     // The number of the blob with which the next step begins.
     let mut first = 0;
@@ -254,7 +254,7 @@ impl Compactor<'_> {
         self.running.store.disk.segment_size / 16
     }
 
-    /// Writes a checkpoint, and returns how long to pause before the next one. An error stops the copy.
+    /// Writes a checkpoint, and returns how long to pause before the next one. An error stops the replica.
     async fn checkpoint(&mut self, compaction: Compaction) -> io::Result<Duration> {
         let store = self.running.store.clone();
         let began = Instant::now();
@@ -273,7 +273,7 @@ impl Compactor<'_> {
             Err(error) if is_damage(&error) || self.running.store.disk.check().is_err() => {
                 Err(error)
             }
-            // After any other error, such as a full disk, the log still has all entries, and the copy goes on.
+            // After any other error, such as a full disk, the log still has all entries, and the replica goes on.
             Err(error) => {
                 if !self.has_failed {
                     warn!(target: TARGET, %error, "cannot write a checkpoint of the replicated queues, so their log grows: make room on the disk");

@@ -1,10 +1,10 @@
-//! The task of a running copy: it follows openraft's state, and leads whenever this member is elected.
+//! The task of a running replica: it follows openraft's state, and leads whenever this member is elected.
 //!
 //! In openraft, a *vote* is a term together with a candidate, and it is *committed* once that candidate has won. A
 //! member leads while its vote is committed and for itself.
 //!
-//! Any task can stop the copy through `Disk::stop` or `Disk::fail`, which store the reason and cancel `disk.stopped`.
-//! `run` then closes the copy, and returns that reason to the supervisor.
+//! Any task can stop the replica through `Disk::stop` or `Disk::fail`, which store the reason and cancel `disk.stopped`.
+//! `run` then closes the replica, and returns that reason to the supervisor.
 
 use std::{
     convert::Infallible,
@@ -33,7 +33,7 @@ const MAX_SILENT_ELECTIONS: u32 = 3;
 /// For how many election timeouts a member that has ended its term waits for another one to take over.
 const MAX_HANDOVER_ELECTIONS: u32 = 8;
 
-/// Runs until the copy fails or is told to stop, and then closes it. Returns the failure, if there is one. Call this in
+/// Runs until the replica fails or is told to stop, and then closes it. Returns the failure, if there is one. Call this in
 /// a [scope](Engine::scope).
 pub(super) async fn run(engine: Arc<Engine>, running: Arc<Running>) -> Option<Failure> {
     let disk = &running.store.disk;
@@ -55,7 +55,7 @@ pub(super) async fn run(engine: Arc<Engine>, running: Arc<Running>) -> Option<Fa
     }
     engine.update_status(|status| {
         status.leader = None;
-        status.forget_copies();
+        status.forget_replicas();
     });
 
     let shutdown_error = running.raft.shutdown().await.err().map(|error| error.to_string());
@@ -66,7 +66,7 @@ pub(super) async fn run(engine: Arc<Engine>, running: Arc<Running>) -> Option<Fa
     }
     disk.close().await;
 
-    // A failure of the disk comes first, because only that tells whether the copy can be opened again.
+    // A failure of the disk comes first, because only that tells whether the replica can be opened again.
     let other_failure = stop_reason.or(shutdown_error).map(Failure::Transient);
     disk.failure().or(other_failure)
 }
@@ -120,7 +120,7 @@ async fn follow_raft(
     }
 }
 
-/// Returns the node on which the configuration has this copy, if that is another node. The copy must not run here then:
+/// Returns the node on which the configuration has this replica, if that is another node. The replica must not run here then:
 /// two processes must not use one member's vote, and the other members would never address it on this node.
 fn other_owner<'a>(
     engine: &Engine,
@@ -152,7 +152,7 @@ async fn allow_elections(engine: &Engine, running: &Running) -> Infallible {
     succession::run(engine, running).await
 }
 
-/// Does the leader's duties during each of this member's terms. Returns only if the copy must be opened again, with the
+/// Does the leader's duties during each of this member's terms. Returns only if the replica must be opened again, with the
 /// reason.
 async fn lead_each_term(
     engine: &Engine,
@@ -188,7 +188,7 @@ async fn lead_each_term(
             }
         }
 
-        // If no other member takes over, the only way to end openraft's term is to open the copy again.
+        // If no other member takes over, the only way to end openraft's term is to open the replica again.
         let taken_over =
             timeout(engine.timing.election_max * MAX_HANDOVER_ELECTIONS, deposed).await;
         if taken_over.is_err() {
@@ -213,7 +213,7 @@ fn begin_term(engine: &Engine, running: &Running, vote: Vote) -> Arc<Leadership>
         write_lock: tokio::sync::Mutex::new(()),
         notice: watch::Sender::new(false),
         successor: OnceLock::new(),
-        // A failure of the copy ends the term at once.
+        // A failure of the replica ends the term at once.
         ended: running.store.disk.stopped.child_token(),
     });
 
@@ -225,6 +225,6 @@ fn begin_term(engine: &Engine, running: &Running, vote: Vote) -> Arc<Leadership>
 fn end_term(engine: &Engine, running: &Running, term: &Leadership) {
     term.ended.cancel();
     *running.term.lock() = None;
-    engine.update_status(Status::forget_copies);
+    engine.update_status(Status::forget_replicas);
     info!(target: TARGET, term = term.term(), "this node no longer leads the replicated queues");
 }

@@ -1,7 +1,7 @@
-//! A copy together with its instance of openraft.
+//! A replica together with its instance of openraft.
 //!
 //! A follower *grants a lease* with each answer to its leader: it promises to vote for nobody for a while. The promise
-//! is not stored, so a copy that is opened again must assume that it has made the longest one.
+//! is not stored, so a replica that is opened again must assume that it has made the longest one.
 
 use std::{
     io,
@@ -29,23 +29,23 @@ use crate::group::{
 /// For how many election timeouts a follower may be silent before its leader counts it as missing.
 const FOLLOWER_TIMEOUT_ELECTIONS: u32 = 2;
 
-/// A copy from when it is opened until it stops. A copy that is opened again gets a new value.
+/// A replica from when it is opened until it stops. A replica that is opened again gets a new value.
 pub(crate) struct Running {
     pub(super) raft: Raft,
     pub(super) store: Arc<Store>,
     pub(super) followers: Arc<Followers>,
     pub(super) receiver: SnapshotReceiver,
     pub(super) loyalty: Arc<Loyalty>,
-    /// The voters in the first entry, if the copy had that entry when it was opened. Otherwise it is empty.
+    /// The voters in the first entry, if the replica had that entry when it was opened. Otherwise it is empty.
     pub(super) first_voters: Vec<MemberId>,
     /// The term in which this member leads.
     pub(super) term: Mutex<Option<Arc<Leadership>>>,
-    /// Cancelled to stop the copy.
+    /// Cancelled to stop the replica.
     pub(super) stop: CancellationToken,
 }
 
 impl Running {
-    /// Starts openraft. Call this in a [scope](super::engine::Engine::scope). The copy must have answered no
+    /// Starts openraft. Call this in a [scope](super::engine::Engine::scope). The replica must have answered no
     /// leader after `silent_since`.
     pub(super) async fn start(
         node: Node,
@@ -73,7 +73,7 @@ impl Running {
         if may_have_followed {
             lease_end += timing.election_max;
             // If the vote said that its candidate has won, openraft would wait for a whole lease from now, however long
-            // the copy took to load.
+            // the replica took to load.
             store.log.unconfirm_vote();
         }
 
@@ -114,7 +114,7 @@ impl Running {
         self.metrics(|metrics| metrics.membership_config.clone())
     }
 
-    /// Returns the node of the last leader that this copy has heard from.
+    /// Returns the node of the last leader that this replica has heard from.
     pub(super) fn last_leader(&self) -> Option<NodeId> {
         self.node_of(self.loyalty.leader()?)
     }

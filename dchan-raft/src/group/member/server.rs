@@ -1,5 +1,5 @@
 //! Answers the requests of other members. Requests to the node become orders for the supervisor. Requests to one member
-//! are validated, and passed to its running copy.
+//! are validated, and passed to its running replica.
 
 use std::{
     sync::{Arc, Weak},
@@ -66,7 +66,7 @@ pub(super) async fn answer(engine: &Engine, request: Request) -> Answer {
     let order = match request {
         Request::Survey => return Ok(Response::Report(engine.report())),
         Request::Member { group, member, rpc } => {
-            let running = find_or_create_copy(engine, group, member).await?;
+            let running = find_or_create_replica(engine, group, member).await?;
             validate(&running, &rpc)?;
             return engine.scope(answer_rpc(engine, &running, rpc)).await;
         }
@@ -77,13 +77,13 @@ pub(super) async fn answer(engine: &Engine, request: Request) -> Answer {
     engine.order(order).await.map(Response::Report)
 }
 
-/// Returns the copy that a request is for.
-async fn find_or_create_copy(
+/// Returns the replica that a request is for.
+async fn find_or_create_replica(
     engine: &Engine,
     group: GroupId,
     member: MemberId,
 ) -> Result<Arc<Running>, String> {
-    // A first voter creates its copy when it is first addressed. Until then, its report has the id of that copy.
+    // A first voter creates its replica when it is first addressed. Until then, its report has the id of that replica.
     if engine.running().is_none() && engine.report.lock().member == member {
         engine.order(Order::Adopt { group, member }).await?;
     }
@@ -96,7 +96,7 @@ async fn find_or_create_copy(
     }
 }
 
-/// Refuses a request that openraft must not get. Also stops the copy if it has *diverged*: a current leader contradicts
+/// Refuses a request that openraft must not get. Also stops the replica if it has *diverged*: a current leader contradicts
 /// an entry that is committed here, because its majority was started from older files.
 fn validate(running: &Running, rpc: &Rpc) -> Result<(), String> {
     let Err(violation) = running.local_state().check(rpc) else {
@@ -108,7 +108,7 @@ fn validate(running: &Running, rpc: &Rpc) -> Result<(), String> {
     Err(format!("the request has {violation}"))
 }
 
-/// Answers a valid request for the running copy. Call this in a [scope](Engine::scope).
+/// Answers a valid request for the running replica. Call this in a [scope](Engine::scope).
 async fn answer_rpc(engine: &Engine, running: &Running, rpc: Rpc) -> Answer {
     let Running { raft, receiver, store, loyalty, .. } = running;
     if let Some(leader) = current_leader_of(running, &rpc) {
@@ -118,7 +118,7 @@ async fn answer_rpc(engine: &Engine, running: &Running, rpc: Rpc) -> Answer {
 
     let own_vote = || running.metrics(|metrics| metrics.vote);
     match rpc {
-        // The copy exists by now, which is all that this request is for.
+        // The replica exists by now, which is all that this request is for.
         Rpc::Begin => Ok(Response::Done),
         Rpc::Append(request) => append(engine, running, request).await,
         Rpc::Lease { vote, millis } => {
@@ -163,7 +163,7 @@ async fn answer_rpc(engine: &Engine, running: &Running, rpc: Rpc) -> Answer {
             let response = raft.handle_transfer_leader(request).await.map_err(refusal)?;
             Ok(Response::Transferred(response))
         }
-        // The leader has found that this log lacks entries which it has acknowledged. The copy stops as damaged.
+        // The leader has found that this log lacks entries which it has acknowledged. The replica stops as damaged.
         Rpc::Reverted => {
             let error = damaged("the log lacks entries that it has had, as an older copy would");
             store.disk.fail(&error);

@@ -1,7 +1,7 @@
-//! Finds the *stalled* founders: those that run, but whose copies are neither in step nor getting closer to that, for
+//! Finds the *stalled* founders: those that run, but whose replicas are neither in step nor getting closer to that, for
 //! whatever reason.
 //!
-//! A copy is *in step* if it has all entries that were committed a moment ago. It makes *progress* whenever it takes
+//! A replica is *in step* if it has all entries that were committed a moment ago. It makes *progress* whenever it takes
 //! entries or a part of a snapshot.
 
 use std::{collections::BTreeMap, time::Duration};
@@ -24,13 +24,13 @@ const MAX_STALL: Duration = Duration::from_secs(20);
 pub(super) struct Stalls(BTreeMap<NodeId, Behind>);
 
 struct Behind {
-    /// When the founder's copy has fallen behind, or has last made progress.
+    /// When the founder's replica has fallen behind, or has last made progress.
     since: Instant,
     is_stalled: bool,
 }
 
 impl Stalls {
-    /// Notes the state of a founder's copy. If the copy is stalled while it is catching up, `state` becomes missing.
+    /// Notes the state of a founder's replica. If the replica is stalled while it is catching up, `state` becomes missing.
     pub(super) fn observe(
         &mut self,
         founder: &Founder,

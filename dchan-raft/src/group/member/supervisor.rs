@@ -1,17 +1,17 @@
-//! The task that owns a node's directory: it stores what the node knows, and creates, opens and removes its copy.
+//! The task that owns a node's directory: it stores what the node knows, and creates, opens and removes its replica.
 //!
-//! - The *copy* is this node's replica of the group: a vote, a log and a state. A copy is *blank* until it has had an
+//! - This node's replica of the group is a vote, a log and a state. A replica is *blank* until it has had an
 //!   entry of a leader. To *set it aside* is to rename its directory, so that an operator can still export its jobs.
-//! - The *epoch* is a number in the cluster's view, which each `dchan recover` raises. A copy runs only in the epoch of
+//! - The *epoch* is a number in the cluster's view, which each `dchan recover` raises. A replica runs only in the epoch of
 //!   the view.
 //! - The *birth* of a group is its founding (see `birth`). Its *first voters* are the founders of that moment.
-//! - The node's `Knowledge` is stored beside the copy, and outlasts it. It is `Promised` once the node has agreed to a
-//!   birth, `Founding` once it has a first voter's copy, and `Known` once no other birth may replace the group.
-//! - A leader *invites* a founder to have it create an empty copy, and *dismisses* a former member to have it give its
-//!   copy up.
+//! - The node's `Knowledge` is stored beside the replica, and outlasts it. It is `Promised` once the node has agreed to a
+//!   birth, `Founding` once it has a first voter's replica, and `Known` once no other birth may replace the group.
+//! - A leader *invites* a founder to have it create an empty replica, and *dismisses* a former member to have it give its
+//!   replica up.
 //! - A *fault* is the text that tells the operator why this node takes no part in the group.
 //!
-//! A damaged copy stays where it is until a leader invites the node, which proves that the group goes on without it.
+//! A damaged replica stays where it is until a leader invites the node, which proves that the group goes on without it.
 //! After any other error, everything is read from the disk again.
 
 use std::{collections::BTreeMap, future::pending, io, path::PathBuf, sync::Arc, time::Duration};
@@ -40,7 +40,7 @@ use crate::group::{
     disk::{
         Disk,
         failure::Failure,
-        home::{Aside, COPY, Home, Inventory, Knowledge},
+        home::{Aside, Home, Inventory, Knowledge, REPLICA},
         writer::LogWriter,
     },
     network::messages::{Bind, CopyState, Report, Standing},
@@ -56,17 +56,17 @@ const LAST_RETRY: Duration = Duration::from_secs(5);
 /// The time after which an error no longer counts as a repetition of the one before.
 const STABLE_AFTER: Duration = Duration::from_secs(30);
 
-/// For how long a founder waits for its copy before that is a fault.
+/// For how long a founder waits for its replica before that is a fault.
 const INVITATION_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The number of failed reads in a row from which on the copy counts as damaged.
+/// The number of failed reads in a row from which on the replica counts as damaged.
 const MAX_FAILED_READS: u32 = 3;
 /// A failed read is in a row with the failure before it if it follows within this time. The time is long, because the
-/// verification of a large copy takes minutes after each start to get to the same blob again.
+/// verification of a large replica takes minutes after each start to get to the same blob again.
 const FAILED_READ_WINDOW: Duration = Duration::from_secs(3600);
-/// The pause before a copy that is damaged by failed reads is tried again. The whole disk may only have been away.
+/// The pause before a replica that is damaged by failed reads is tried again. The whole disk may only have been away.
 const UNREADABLE_RETRY: Duration = Duration::from_secs(30);
-/// How often the supervisor looks whether an operator has removed a copy that has diverged.
+/// How often the supervisor looks whether an operator has removed a replica that has diverged.
 const DIVERGED_CHECK: Duration = Duration::from_secs(5);
 
 /// Why an order was not carried out.
@@ -74,32 +74,32 @@ const DIVERGED_CHECK: Duration = Duration::from_secs(5);
 enum OrderError {
     #[error("{0}")]
     Refused(&'static str),
-    /// The directory cannot be used. This also stops the copy.
+    /// The directory cannot be used. This also stops the replica.
     #[error(transparent)]
     Io(#[from] io::Error),
 }
 
-/// The state of the node's copy.
+/// The state of the node's replica.
 enum State {
     /// Nothing is known of the directory until it is read.
     Unread { read_at: Instant },
-    /// There is no copy. A founder that has had one, or knows the group, waits for a leader's invitation.
+    /// There is no replica. A founder that has had one, or knows the group, waits for a leader's invitation.
     Absent { waiting_since: Option<Instant> },
-    /// The copy is not open yet, or belongs to a later epoch than the view.
+    /// The replica is not open yet, or belongs to a later epoch than the view.
     Closed,
-    /// The copy runs. The task is its monitor.
+    /// The replica runs. The task is its monitor.
     Running(Arc<Running>, JoinHandle<Option<Failure>>),
-    /// The copy is damaged. It is tried again only if failed reads were the cause.
+    /// The replica is damaged. It is tried again only if failed reads were the cause.
     Damaged { reason: String, retry_at: Option<Instant> },
-    /// The copy has committed entries that the leader lacks.
+    /// The replica has committed entries that the leader lacks.
     Diverged,
-    /// The copy belongs to the node with the address `owner`.
+    /// The replica belongs to the node with the address `owner`.
     Foreign { owner: String },
     /// This version of the program does not understand the files.
     Unsupported { reason: String },
 }
 
-/// What becomes of a copy that the node gives up.
+/// What becomes of a replica that the node gives up.
 #[derive(Clone, Copy)]
 enum Disposal {
     Delete,
@@ -109,21 +109,21 @@ enum Disposal {
 /// What wakes the supervisor.
 enum Event {
     Closing,
-    /// The running copy has ended by itself.
+    /// The running replica has ended by itself.
     Ended(Option<Failure>),
     Order(Order, Reply),
     /// The view has changed, or a timer is due.
     Other,
 }
 
-/// A copy that was set aside because it has diverged. The node reports it until an operator has removed it.
-struct DivergedCopy {
+/// A replica that was set aside because it has diverged. The node reports it until an operator has removed it.
+struct DivergedReplica {
     path: PathBuf,
     /// When to look whether it is still there.
     check_at: Instant,
 }
 
-/// The recent failures of the copy. They decide when it is opened again, and whether it counts as damaged.
+/// The recent failures of the replica. They decide when it is opened again, and whether it counts as damaged.
 struct Failures {
     last_at: Option<Instant>,
     /// The number of failed reads in a row.
@@ -137,13 +137,13 @@ struct Supervisor {
     state: State,
     /// What the directory says of the group.
     knowledge: Option<Knowledge>,
-    /// The Raft id of the next copy. It is chosen in advance, because a node names it in its promise, and the first
+    /// The Raft id of the next replica. It is chosen in advance, because a node names it in its promise, and the first
     /// entry of the group lists the voters by those ids.
     next_member: MemberId,
     /// The error because of which the directory is read again.
     error: Option<String>,
     failures: Failures,
-    diverged: Option<DivergedCopy>,
+    diverged: Option<DivergedReplica>,
     /// The last view in which `learn_from_tags` has looked for another node's `MEMBER_TAG`.
     searched_view: Option<Arc<View>>,
     /// The value that this node has given its [`MEMBER_TAG`].
@@ -180,7 +180,7 @@ impl Supervisor {
         loop {
             view.mark_unchanged();
             let reconciled = self.reconcile().await;
-            // A node that closes interrupts the opening of its copy, which must not be published as a fault.
+            // A node that closes interrupts the opening of its replica, which must not be published as a fault.
             let is_closing = node.closing().now_or_never().is_some();
             if is_closing {
                 break;
@@ -211,10 +211,10 @@ impl Supervisor {
                 Event::Other => {}
             }
         }
-        self.stop_copy().await;
+        self.stop_replica().await;
     }
 
-    /// Does all that is due without an order: reads the directory, sets aside a copy of an earlier epoch, opens a copy
+    /// Does all that is due without an order: reads the directory, sets aside a replica of an earlier epoch, opens a replica
     /// of the present one, and learns of a group from the tags of other nodes.
     async fn reconcile(&mut self) -> io::Result<()> {
         let epoch = self.engine.epoch();
@@ -232,34 +232,34 @@ impl Supervisor {
         // The cluster was recovered from another node, so all that this node has of the group is void. A promise may
         // have named the next id, so that is replaced too.
         if self.group().is_some_and(|group| group.epoch < epoch) {
-            self.give_up_copy(Disposal::SetAside(Aside::Superseded)).await?;
+            self.give_up_replica(Disposal::SetAside(Aside::Superseded)).await?;
             self.knowledge = None;
             self.next_member = environment::unpredictable();
         }
 
         let is_current = self.group().is_some_and(|group| group.epoch == epoch);
         if is_current && matches!(self.state, State::Closed) {
-            self.open_copy().await?;
+            self.open_replica().await?;
         }
 
         self.learn_from_tags().await?;
-        if self.diverged.as_ref().is_some_and(|copy| copy.check_at <= Instant::now()) {
+        if self.diverged.as_ref().is_some_and(|replica| replica.check_at <= Instant::now()) {
             self.find_diverged().await?;
         }
-        self.note_wait_for_copy().await;
+        self.note_wait_for_replica().await;
         Ok(())
     }
 
-    /// Notes since when this node has been a founder without a copy. That becomes a fault after a while.
-    async fn note_wait_for_copy(&mut self) {
+    /// Notes since when this node has been a founder without a replica. That becomes a fault after a while.
+    async fn note_wait_for_replica(&mut self) {
         let State::Absent { waiting_since } = self.state else {
             return;
         };
 
         let has_group =
             matches!(self.knowledge, Some(Knowledge::Founding(_) | Knowledge::Known(_)));
-        let needs_copy = has_group && self.is_founder().await;
-        let waiting_since = if needs_copy {
+        let needs_replica = has_group && self.is_founder().await;
+        let waiting_since = if needs_replica {
             Some(waiting_since.unwrap_or_else(Instant::now))
         } else {
             None
@@ -270,10 +270,10 @@ impl Supervisor {
     /// Replaces all that the supervisor knows with what the directory contains.
     async fn read_directory(&mut self, epoch: u32) -> io::Result<()> {
         let open = move |home: &Home| Ok((home.open(epoch)?, home.find_diverged()?));
-        let (Inventory { knowledge, has_copy }, diverged) = self.with_home(open).await?;
+        let (Inventory { knowledge, has_replica }, diverged) = self.with_home(open).await?;
         self.set_diverged(diverged);
 
-        // A promise has named the id of the next copy, and the group may count on a first voter with that id.
+        // A promise has named the id of the next replica, and the group may count on a first voter with that id.
         self.next_member = match knowledge {
             Some(Knowledge::Promised { member, .. }) => member,
             _ => environment::unpredictable(),
@@ -281,8 +281,8 @@ impl Supervisor {
         self.knowledge = knowledge;
         self.searched_view = None;
 
-        if has_copy {
-            // An earlier error remains a fault until the copy runs again.
+        if has_replica {
+            // An earlier error remains a fault until the replica runs again.
             self.state = State::Closed;
         } else {
             self.state = State::Absent { waiting_since: None };
@@ -291,7 +291,7 @@ impl Supervisor {
         Ok(())
     }
 
-    /// Looks whether a diverged copy is still there.
+    /// Looks whether a diverged replica is still there.
     async fn find_diverged(&mut self) -> io::Result<()> {
         self.diverged = None;
         let found = self.with_home(Home::find_diverged).await?;
@@ -300,16 +300,16 @@ impl Supervisor {
     }
 
     fn set_diverged(&mut self, path: Option<PathBuf>) {
-        self.diverged = path.map(|path| DivergedCopy {
+        self.diverged = path.map(|path| DivergedReplica {
             // Operators read the path on other nodes, where they do not know the working directory.
             path: std::path::absolute(&path).unwrap_or(path),
             check_at: Instant::now() + DIVERGED_CHECK,
         });
     }
 
-    /// Opens the copy and starts its monitor. If that fails, the state says why.
-    async fn open_copy(&mut self) -> io::Result<()> {
-        // Loading a large copy takes long, and other nodes get the report meanwhile.
+    /// Opens the replica and starts its monitor. If that fails, the state says why.
+    async fn open_replica(&mut self) -> io::Result<()> {
+        // Loading a large replica takes long, and other nodes get the report meanwhile.
         self.publish();
         // The old state is freed first, so that the node never holds two.
         self.engine.forget_state();
@@ -319,7 +319,7 @@ impl Supervisor {
         let opened = tokio::select! {
             biased;
             () = engine.node.closing() => Err(io::Error::other("the node has stopped")),
-            opened = engine.scope(load_copy(&engine, &disk).boxed()) => opened,
+            opened = engine.scope(load_replica(&engine, &disk).boxed()) => opened,
         };
         let running = match opened {
             Ok(running) => running,
@@ -340,7 +340,7 @@ impl Supervisor {
         Ok(())
     }
 
-    /// Stores that a group exists if another node announces a copy of it with `MEMBER_TAG` in the view, so that this
+    /// Stores that a group exists if another node announces a replica of it with `MEMBER_TAG` in the view, so that this
     /// node never helps to found a second group.
     async fn learn_from_tags(&mut self) -> io::Result<()> {
         let is_unread = matches!(self.state, State::Unread { .. });
@@ -394,7 +394,7 @@ impl Supervisor {
         Ok(())
     }
 
-    /// Promises to take part in no birth with a lower ballot. Gives up the copy of a birth that the new one replaces.
+    /// Promises to take part in no birth with a lower ballot. Gives up the replica of a birth that the new one replaces.
     async fn bind(&mut self, bind: Bind) -> Result<(), OrderError> {
         let Bind { ballot, group, votes, replaces } = bind;
         let is_damaged = matches!(self.state, State::Damaged { .. });
@@ -427,7 +427,7 @@ impl Supervisor {
             Some(_) => return Err(OrderError::Refused("it knows another group")),
         };
 
-        // The promise is stored before the old copy goes. After a crash in between, the node finds that copy and is
+        // The promise is stored before the old replica goes. After a crash in between, the node finds that replica and is
         // back in the old birth. That is safe, because it has not answered yet.
         let promise = Knowledge::Promised { ballot, group, member: self.next_member };
         self.store_knowledge(promise).await?;
@@ -437,12 +437,12 @@ impl Supervisor {
             } else {
                 Disposal::Delete
             };
-            self.give_up_copy(disposal).await?;
+            self.give_up_replica(disposal).await?;
         }
         Ok(())
     }
 
-    /// Creates the first copy of a group, with the first voters in its first entry. That decides the birth.
+    /// Creates the first replica of a group, with the first voters in its first entry. That decides the birth.
     async fn begin(
         &mut self,
         group: GroupId,
@@ -460,26 +460,26 @@ impl Supervisor {
             log_id: log_id(0, 0),
             payload: EntryPayload::Membership(Membership::from(voters)),
         };
-        self.create_copy(Knowledge::Founding(group), Some(first)).await?;
+        self.create_replica(Knowledge::Founding(group), Some(first)).await?;
         Ok(())
     }
 
-    /// Creates the empty copy of a first voter, if `member` is the id that this node has promised. Only a group that
+    /// Creates the empty replica of a first voter, if `member` is the id that this node has promised. Only a group that
     /// has begun addresses its members, so this overrides a promise to another birth.
     async fn adopt(&mut self, group: GroupId, member: MemberId) -> io::Result<()> {
         let has_promised = matches!(self.knowledge, Some(Knowledge::Promised { .. }));
         if has_promised && member == self.next_member {
-            self.create_copy(Knowledge::Founding(group), None).await?;
+            self.create_replica(Knowledge::Founding(group), None).await?;
         }
         Ok(())
     }
 
-    /// Follows the invitation of a leader: replaces any copy that is of no use to the group with an empty one.
+    /// Follows the invitation of a leader: replaces any replica that is of no use to the group with an empty one.
     async fn accept_invitation(&mut self, group: GroupId) -> Result<(), OrderError> {
         let disposal = match self.state {
             State::Running(..) if self.group() == Some(group) => return Ok(()),
             State::Running(..) => {
-                // The copy of another group may go only if it cannot have any jobs.
+                // The replica of another group may go only if it cannot have any jobs.
                 let is_blank = self.stop_if_blank().await;
                 if !is_blank {
                     return Err(OrderError::Refused(
@@ -491,22 +491,22 @@ impl Supervisor {
             State::Damaged { .. } => Disposal::SetAside(Aside::Damaged),
             State::Diverged => Disposal::SetAside(Aside::Diverged),
             State::Foreign { .. } => Disposal::SetAside(Aside::Foreign),
-            // The view has reached the epoch of the copy only just now.
+            // The view has reached the epoch of the replica only just now.
             State::Closed if !self.is_ahead_of_view() => {
                 return Err(OrderError::Refused("it is opening its copy"));
             }
-            // The copy stems from a recovery that was not finished, or there is none to give up.
+            // The replica stems from a recovery that was not finished, or there is none to give up.
             _ => Disposal::SetAside(Aside::Superseded),
         };
-        self.give_up_copy(disposal).await?;
+        self.give_up_replica(disposal).await?;
 
         self.store_knowledge(Knowledge::Known(group)).await?;
         info!(target: TARGET, %group, "this node gets a copy of the replicated queues");
-        self.create_copy(Knowledge::Known(group), None).await?;
+        self.create_replica(Knowledge::Known(group), None).await?;
         Ok(())
     }
 
-    /// Gives up the copy, because the committed configuration in the entry `since` does not need it.
+    /// Gives up the replica, because the committed configuration in the entry `since` does not need it.
     async fn dismiss(&mut self, group: GroupId, since: LogId) -> Result<(), OrderError> {
         let is_known = self.knowledge == Some(Knowledge::Known(group));
         if !is_known || self.is_founder().await {
@@ -522,39 +522,47 @@ impl Supervisor {
                     return Err(OrderError::Refused("it has become a member again"));
                 }
 
-                self.give_up_copy(Disposal::Delete).await?;
+                self.give_up_replica(Disposal::Delete).await?;
                 info!(target: TARGET, "this node is no founder, so its copy of the replicated queues is deleted");
             }
-            State::Damaged { .. } => self.give_up_copy(Disposal::SetAside(Aside::Damaged)).await?,
-            State::Diverged => self.give_up_copy(Disposal::SetAside(Aside::Diverged)).await?,
-            State::Foreign { .. } => self.give_up_copy(Disposal::SetAside(Aside::Foreign)).await?,
+            State::Damaged { .. } => {
+                self.give_up_replica(Disposal::SetAside(Aside::Damaged)).await?
+            }
+            State::Diverged => self.give_up_replica(Disposal::SetAside(Aside::Diverged)).await?,
+            State::Foreign { .. } => {
+                self.give_up_replica(Disposal::SetAside(Aside::Foreign)).await?
+            }
             _ => {}
         }
         Ok(())
     }
 
-    /// Stores that a group exists, unless the node has a copy of another one. A first voter that has only promised so
-    /// far also creates and starts its copy.
+    /// Stores that a group exists, unless the node has a replica of another one. A first voter that has only promised so
+    /// far also creates and starts its replica.
     async fn learn(&mut self, group: GroupId) -> io::Result<()> {
-        let has_copy = !matches!(self.state, State::Absent { .. });
+        let has_replica = !matches!(self.state, State::Absent { .. });
         match self.knowledge {
             Some(Knowledge::Known(_)) => Ok(()),
-            Some(Knowledge::Founding(own)) if has_copy && !own.may_be(group) => Ok(()),
+            Some(Knowledge::Founding(own)) if has_replica && !own.may_be(group) => Ok(()),
             // The group may need this first voter for a majority, even if it has promised a later ballot since.
-            Some(Knowledge::Promised { .. }) if !has_copy => {
-                self.create_copy(Knowledge::Known(group), None).await
+            Some(Knowledge::Promised { .. }) if !has_replica => {
+                self.create_replica(Knowledge::Known(group), None).await
             }
             _ => self.store_knowledge(Knowledge::Known(group)).await,
         }
     }
 
-    /// Creates a copy whose log is empty or has the entry `first`, and starts it.
-    async fn create_copy(&mut self, knowledge: Knowledge, first: Option<Entry>) -> io::Result<()> {
-        // No id serves for two copies, because the second one could vote again in a term of the first.
+    /// Creates a replica whose log is empty or has the entry `first`, and starts it.
+    async fn create_replica(
+        &mut self,
+        knowledge: Knowledge,
+        first: Option<Entry>,
+    ) -> io::Result<()> {
+        // No id serves for two replicas, because the second one could vote again in a term of the first.
         let member = std::mem::replace(&mut self.next_member, environment::unpredictable());
         let create = move |home: &Home| {
-            home.create_copy(|disk| {
-                // The group's clock starts at 0 in a new copy. The first message of a leader sets it.
+            home.create_replica(|disk| {
+                // The group's clock starts at 0 in a new replica. The first message of a leader sets it.
                 let mut log = LogWriter::create(disk, knowledge.group(), member, Reading::at(0))?;
                 if let Some(entry) = &first {
                     log.append(entry)?;
@@ -564,21 +572,21 @@ impl Supervisor {
         };
         self.with_home(create).await?;
 
-        // This replaces a promise with the id before the copy starts, so only the copy has its id by then.
+        // This replaces a promise with the id before the replica starts, so only the replica has its id by then.
         self.store_knowledge(knowledge).await?;
         self.state = State::Closed;
-        self.open_copy().await
+        self.open_replica().await
     }
 
-    /// Stops the copy if there is one, and deletes it or sets it aside.
-    async fn give_up_copy(&mut self, disposal: Disposal) -> io::Result<()> {
+    /// Stops the replica if there is one, and deletes it or sets it aside.
+    async fn give_up_replica(&mut self, disposal: Disposal) -> io::Result<()> {
         if matches!(self.state, State::Absent { .. }) {
             return Ok(());
         }
 
-        self.stop_copy().await;
+        self.stop_replica().await;
         match disposal {
-            Disposal::Delete => self.with_home(Home::remove_copy).await?,
+            Disposal::Delete => self.with_home(Home::remove_replica).await?,
             Disposal::SetAside(aside) => self.set_aside(aside).await?,
         }
 
@@ -589,7 +597,7 @@ impl Supervisor {
         Ok(())
     }
 
-    /// Moves the stopped copy out of the way, and tells the operator where it is.
+    /// Moves the stopped replica out of the way, and tells the operator where it is.
     async fn set_aside(&mut self, aside: Aside) -> io::Result<()> {
         let path = self.with_home(move |home| home.set_aside(aside)).await?;
         if matches!(aside, Aside::Diverged) {
@@ -606,22 +614,22 @@ impl Supervisor {
         Ok(())
     }
 
-    /// Stops the running copy if it is blank. Returns whether the copy has stopped and is blank.
+    /// Stops the running replica if it is blank. Returns whether the replica has stopped and is blank.
     async fn stop_if_blank(&mut self) -> bool {
         let State::Running(running, _) = &self.state else {
             return false;
         };
         let store = running.store.clone();
         if store.is_blank() {
-            self.stop_copy().await;
+            self.stop_replica().await;
         }
 
-        // An entry may have arrived while the copy was stopping.
+        // An entry may have arrived while the replica was stopping.
         store.is_blank()
     }
 
-    /// Stops the copy if it runs. It is opened again unless the caller changes the state.
-    async fn stop_copy(&mut self) {
+    /// Stops the replica if it runs. It is opened again unless the caller changes the state.
+    async fn stop_replica(&mut self) {
         let State::Running(running, _) = &self.state else {
             return;
         };
@@ -634,7 +642,7 @@ impl Supervisor {
         self.state = State::Closed;
     }
 
-    /// Chooses the next state after the copy has ended, or has failed to open.
+    /// Chooses the next state after the replica has ended, or has failed to open.
     fn on_ended(&mut self, failure: Option<Failure>) {
         *self.engine.running.lock() = None;
         match failure {
@@ -652,7 +660,7 @@ impl Supervisor {
 
     /// Handles an error of the supervisor's own work on the directory, whose content is unknown afterwards.
     async fn on_error(&mut self, error: &io::Error) {
-        self.stop_copy().await;
+        self.stop_replica().await;
         match Failure::from(error) {
             Failure::Unsupported(reason) => self.state = State::Unsupported { reason },
             _ => self.retry_later(error.to_string()),
@@ -690,7 +698,7 @@ impl Supervisor {
             }
             _ => None,
         };
-        let of_diverged = self.diverged.as_ref().map(|copy| copy.check_at);
+        let of_diverged = self.diverged.as_ref().map(|replica| replica.check_at);
         [of_state, of_diverged].into_iter().flatten().min()
     }
 
@@ -741,20 +749,21 @@ impl Supervisor {
             status.has_read |= !matches!(self.state, State::Unread { .. });
             status.is_known = known_group.is_some();
             status.fault = fault;
-            status.diverged = self.diverged.as_ref().map(|copy| copy.path.display().to_string());
+            status.diverged =
+                self.diverged.as_ref().map(|replica| replica.path.display().to_string());
         });
     }
 
-    /// Tags this node in the view while it has a copy of a group that is known to exist.
+    /// Tags this node in the view while it has a replica of a group that is known to exist.
     fn update_tag(&mut self, known_group: Option<GroupId>) {
-        let has_copy = match self.state {
+        let has_replica = match self.state {
             // The tag stays as it is until the directory is read again.
             State::Unread { .. } => self.tag.is_some(),
             State::Absent { .. } => false,
             _ => true,
         };
         let tag = match known_group {
-            Some(group) if has_copy => Some(group.to_string()),
+            Some(group) if has_replica => Some(group.to_string()),
             _ => None,
         };
 
@@ -771,7 +780,7 @@ impl Supervisor {
             // A group that exists stays known, whatever has happened to the directory since.
             Some(Knowledge::Known(group)) => Standing::Known(group),
             _ if !self.state.is_understood() => Standing::Unread,
-            // `Engine::report` replaces the last two fields if the copy runs. Any other copy may have entries.
+            // `Engine::report` replaces the last two fields if the replica runs. Any other replica may have entries.
             Some(Knowledge::Founding(group)) => {
                 Standing::Founding { group, is_blank: false, voters: Vec::new() }
             }
@@ -779,7 +788,7 @@ impl Supervisor {
             None => Standing::Free { epoch, ballot: 0 },
         };
 
-        let copy = match self.state {
+        let replica = match self.state {
             State::Running(..) => CopyState::Running,
             State::Absent { .. } => CopyState::Absent,
             State::Damaged { .. } | State::Diverged | State::Foreign { .. } => CopyState::Unusable,
@@ -792,18 +801,18 @@ impl Supervisor {
             State::Running(running, _) => running.store.member,
             _ => self.next_member,
         };
-        Report { version: self.engine.state_type.version, standing, copy, member, fault }
+        Report { version: self.engine.state_type.version, standing, copy: replica, member, fault }
     }
 
-    /// Returns whether the copy is of a later epoch than the view: it was recovered, and the membership was not.
+    /// Returns whether the replica is of a later epoch than the view: it was recovered, and the membership was not.
     fn is_ahead_of_view(&self) -> bool {
         self.group().is_some_and(|group| group.epoch > self.engine.epoch())
     }
 
     /// Tells the operator why this node takes no part in the group, and what to do. `None` if nothing is wrong.
     fn fault(&self) -> Option<String> {
-        let copy_dir = self.home.path.join(COPY);
-        let path = copy_dir.display();
+        let replica_dir = self.home.path.join(REPLICA);
+        let path = replica_dir.display();
         let fault = match &self.state {
             State::Diverged => format!(
                 "the copy of the replicated queues in {path} has confirmed changes that their leader lacks, because \
@@ -836,7 +845,7 @@ impl Supervisor {
             }
             State::Absent { .. } | State::Running(..) => return None,
             State::Unread { .. } | State::Closed => {
-                // Without an error, the copy is merely about to be opened.
+                // Without an error, the replica is merely about to be opened.
                 let error = self.error.as_ref()?;
                 format!(
                     "the copy of the replicated queues in {path} has stopped, and is opened again shortly. Check the \
@@ -854,7 +863,7 @@ impl State {
         !matches!(self, Self::Unread { .. } | Self::Unsupported { .. })
     }
 
-    /// Waits until a running copy has ended, and for ever in any other state. The caller must then change the state,
+    /// Waits until a running replica has ended, and for ever in any other state. The caller must then change the state,
     /// because the task must not be awaited again.
     async fn ended(&mut self) -> Option<Failure> {
         let Self::Running(running, task) = self else {
@@ -899,9 +908,9 @@ fn new_backoff() -> Backoff {
     Backoff::new(FIRST_RETRY, LAST_RETRY, fastrand::Rng::with_seed(environment::unpredictable()))
 }
 
-/// Reads the files of a copy, and starts openraft on them. Call this in a [scope](Engine::scope).
-async fn load_copy(engine: &Engine, disk: &Arc<Disk>) -> io::Result<Arc<Running>> {
-    // The copy answers no leader while it loads, so a lease that it has granted runs out meanwhile.
+/// Reads the files of a replica, and starts openraft on them. Call this in a [scope](Engine::scope).
+async fn load_replica(engine: &Engine, disk: &Arc<Disk>) -> io::Result<Arc<Running>> {
+    // The replica answers no leader while it loads, so a lease that it has granted runs out meanwhile.
     let silent_since = Instant::now();
 
     let task_disk = disk.clone();

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use crate::group::types::{Host, MemberId, Membership};
 
-/// What the leader knows of one founder's copy.
+/// What the leader knows of one founder's replica.
 #[derive(Clone, Debug)]
 pub(super) struct Seat {
     pub(super) host: Host,
@@ -44,7 +44,7 @@ pub(super) fn next_step(
         };
     }
 
-    // openraft calls learners non-write voters. A learner is surplus if it is not the present copy of any founder.
+    // openraft calls learners non-write voters. A learner is surplus if it is not the present replica of any founder.
     let surplus_learners: BTreeSet<_> = members
         .non_write_voter_ids()
         .filter(|learner| seats.iter().all(|seat| seat.member != Some(*learner)))
@@ -53,7 +53,7 @@ pub(super) fn next_step(
         return ConfigStep::RemoveLearners(surplus_learners);
     }
 
-    // A new copy joins as a learner, so that no majority depends on it while it catches up.
+    // A new replica joins as a learner, so that no majority depends on it while it catches up.
     for seat in seats {
         if let Some(member) = seat.member
             && members.get_node(&member).is_none()
@@ -62,7 +62,7 @@ pub(super) fn next_step(
         }
     }
 
-    // A founder's copy is ready to vote if it has caught up, or votes already.
+    // A founder's replica is ready to vote if it has caught up, or votes already.
     let voters: BTreeSet<_> = members.voter_ids().collect();
     let mut wanted = BTreeSet::new();
     let mut ready_nodes = BTreeSet::new();
@@ -75,7 +75,7 @@ pub(super) fn next_step(
         }
     }
 
-    // Until each founder is ready, only a copy that its own node has replaced loses its vote.
+    // Until each founder is ready, only a replica that its own node has replaced loses its vote.
     let is_each_founder_ready = !seats.is_empty() && wanted.len() == seats.len();
     if !is_each_founder_ready {
         for voter in &voters {
@@ -116,7 +116,7 @@ pub(super) fn next_step(
 }
 
 /// Returns whether another founder has the same address. That is so while the membership moves the vote of a founder that
-/// has lost its disk to its successor. If both had a vote here, a majority of four would need all three living copies.
+/// has lost its disk to its successor. If both had a vote here, a majority of four would need all three living replicas.
 fn is_moving_in(seat: &Seat, seats: &[Seat]) -> bool {
     seats
         .iter()
@@ -156,12 +156,12 @@ mod tests {
         assert_eq!(step(&[1, 2, 3], &[4], &seats, &[4]), ConfigStep::Wait);
         assert_eq!(step(&[1, 2, 3], &[4], &seats, &[]), ConfigStep::SetVoters([1, 2, 4].into()));
         assert_eq!(step(&[1, 2, 4], &[], &seats, &[2]), ConfigStep::Done);
-        let without_copy = [(1, Some(1)), (2, Some(2)), (4, None)];
-        assert_eq!(step(&[1, 2, 3], &[], &without_copy, &[]), ConfigStep::Wait);
+        let without_replica = [(1, Some(1)), (2, Some(2)), (4, None)];
+        assert_eq!(step(&[1, 2, 3], &[], &without_replica, &[]), ConfigStep::Wait);
     }
 
     #[test]
-    fn a_lost_copy_is_replaced_although_another_founder_has_none() {
+    fn a_lost_replica_is_replaced_although_another_founder_has_none() {
         let seats = [(1, Some(1)), (2, Some(2)), (3, Some(13)), (4, None)];
         assert_eq!(step(&[1, 2, 3], &[13], &seats, &[3]), ConfigStep::SetVoters([1, 2, 13].into()));
     }

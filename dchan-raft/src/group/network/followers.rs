@@ -32,7 +32,7 @@ const CATCH_UP_TIME: Duration = Duration::from_secs(60);
 /// takes all parts again and again, but can never install them, is then reported as stalled.
 const MAX_FAILED_SNAPSHOTS: u32 = 2;
 
-/// What this member knows of the others. It lasts for as long as the copy runs, across terms.
+/// What this member knows of the others. It lasts for as long as the replica runs, across terms.
 pub(crate) struct Followers {
     me: MemberId,
     disk: Arc<Disk>,

@@ -30,11 +30,11 @@ pub(crate) struct Loyalty {
 struct State {
     /// The vote of the last leader that has announced its lease, and the length of that lease.
     announced: Option<(Vote, Duration)>,
-    /// The last leader that this copy has heard from.
+    /// The last leader that this replica has heard from.
     leader: Option<MemberId>,
     /// The process in which that leader ran, if it is known.
     process: Option<Boot>,
-    /// When the last request of a leader has arrived, or else when the copy was opened.
+    /// When the last request of a leader has arrived, or else when the replica was opened.
     heard_at: Instant,
     lease_end: Instant,
     /// Until then the member asks for no pre-votes.
@@ -42,7 +42,7 @@ struct State {
 }
 
 impl Loyalty {
-    /// `lease_end` is the end of a lease that the member may have granted before the copy was opened.
+    /// `lease_end` is the end of a lease that the member may have granted before the replica was opened.
     pub(crate) fn new(timing: Timing, lease_end: Instant) -> Self {
         let state = State {
             announced: None,

@@ -3,7 +3,7 @@
 //! The *birth* of a group is its founding, which is decided by ballots (protocol rule 65). Its *first voters* are those
 //! of its first configuration.
 //!
-//! A member's *copy* is its replica of the group. A node *compares logs* if it has the tag `LINEAGE_TAG`, which
+//! A node *compares logs* if it has the tag `LINEAGE_TAG`, which
 //! releases up to 0.5 lack: it can tell whether two logs with the same entry ids have the same contents.
 
 use bytes::Bytes;
@@ -43,9 +43,9 @@ pub(crate) enum Request {
     /// Only asks for a [`Report`]. `Bind`, `Invite` and `Dismiss` get a report too, once they are carried out.
     Survey,
     Bind(Bind),
-    /// The leader asks a founder to keep a copy.
+    /// The leader asks a founder to keep a replica.
     Invite(GroupId),
-    /// The leader tells a node that the committed configuration in the entry `since` does not need its copy.
+    /// The leader tells a node that the committed configuration in the entry `since` does not need its replica.
     Dismiss {
         group: GroupId,
         since: LogId,
@@ -72,7 +72,7 @@ pub(crate) struct Bind {
 /// A request to one member.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Rpc {
-    /// Tells a first voter that the group has begun, so that it creates its copy. Any other request has that effect
+    /// Tells a first voter that the group has begun, so that it creates its replica. Any other request has that effect
     /// too.
     Begin,
     Append(Append),
@@ -80,7 +80,7 @@ pub(crate) enum Rpc {
     PreVote(VoteRequest<TypeConfig>),
     /// The leader hands the leadership over.
     Transfer(TransferLeaderRequest<TypeConfig>),
-    /// Tells the member that it has lost entries which it has acknowledged. Its copy then counts as damaged.
+    /// Tells the member that it has lost entries which it has acknowledged. Its replica then counts as damaged.
     Reverted,
     /// Begins the transfer of a snapshot that needs `size` bytes. `transfer` is a random id, which the parts repeat.
     Offer {
@@ -102,7 +102,7 @@ pub(crate) enum Rpc {
     },
     /// Asks for a [`LogSummary`]. Only a node that has announced that it compares logs gets this request.
     Summary,
-    /// Tells the member that a leader with a majority lacks entries which the member must keep. Its copy then stops.
+    /// Tells the member that a leader with a majority lacks entries which the member must keep. Its replica then stops.
     /// Only a node that has announced that it compares logs gets this request.
     Diverged,
     /// Announces that the leader with this vote relies on a lease of only so many milliseconds. Releases up to 0.7 refuse
@@ -162,7 +162,7 @@ pub(crate) struct Report {
     pub(crate) version: u32,
     pub(crate) standing: Standing,
     pub(crate) copy: CopyState,
-    /// The id of its running copy, or else of its next one.
+    /// The id of its running replica, or else of its next one.
     pub(crate) member: MemberId,
     /// Why the node does not take part, and the remedy.
     pub(crate) fault: Option<String>,
@@ -175,21 +175,21 @@ pub(crate) enum Standing {
     Unread,
     /// The node knows no group in its epoch. `ballot` is that of its promise, or 0.
     Free { epoch: u32, ballot: u64 },
-    /// The node is a first voter, or damage has left open whether its group exists. Its copy is blank until it has had
+    /// The node is a first voter, or damage has left open whether its group exists. Its replica is blank until it has had
     /// an entry of a leader, and may not know the voters till then.
     Founding { group: GroupId, is_blank: bool, voters: Vec<MemberId> },
     /// The node knows that this group exists.
     Known(GroupId),
 }
 
-/// Whether a node has a copy, and can use it.
+/// Whether a node has a replica, and can use it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum CopyState {
     Absent,
     Running,
-    /// The copy can never be used again.
+    /// The replica can never be used again.
     Unusable,
-    /// The copy does not run, but may be used again later.
+    /// The replica does not run, but may be used again later.
     Unavailable,
 }
 

@@ -17,7 +17,7 @@ use super::types::LINEAGE_TAG;
 /// Why a request has no useful answer.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum AskError {
-    /// The node is not in the view, is only just starting, or cannot keep a copy.
+    /// The node is not in the view, is only just starting, or cannot keep a replica.
     #[error("it does not offer replicated queues")]
     NoService,
     #[error("{}", describe(.0))]

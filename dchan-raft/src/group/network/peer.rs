@@ -143,7 +143,7 @@ impl Peer {
         let request = Request::Member { group: store.group, member: self.member, rpc };
         let response = tokio::select! {
             biased;
-            // openraft would otherwise hold the copy until its last requests time out.
+            // openraft would otherwise hold the replica until its last requests time out.
             () = store.disk.stopped.cancelled() => Err(AskError::Refused("this member has stopped".into())),
             response = ask(node, self.node, &request, timing.request, within) => response,
         };
@@ -158,7 +158,7 @@ impl Peer {
     /// files. Returns the vote that deposes this leader, if the logs differ and the member has a later term.
     ///
     /// A member whose log is not covered gets no entries, heartbeats or snapshots, so it keeps all that it has. It is
-    /// left to the leader's duties to have that member's copy set aside.
+    /// left to the leader's duties to have that member's replica set aside.
     ///
     /// The lease is announced at the same occasions.
     async fn compare_logs(&self, own: &Vote) -> Result<Option<Vote>, AskError> {
@@ -596,7 +596,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
     }
 }
 
-/// Runs a task that reads from this member's own copy. An error stops the copy.
+/// Runs a task that reads from this member's own replica. An error stops the replica.
 async fn read<T: Send + 'static>(
     disk: &Arc<Disk>,
     task: impl FnOnce() -> std::io::Result<T> + Send + 'static,

@@ -1,6 +1,6 @@
 //! Chooses the files whose live blobs the next checkpoint moves, so that the files can be deleted.
 //!
-//! A *blob* is a payload in one of the copy's files. It is *alive* until the state releases it, for example because its
+//! A *blob* is a payload in one of the replica's files. It is *alive* until the state releases it, for example because its
 //! job is done. A single live blob keeps its whole file from being deleted. A file is chosen if it is *sparse*, which
 //! means that much of it is not alive, or if it is one of many small files.
 

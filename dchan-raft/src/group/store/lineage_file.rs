@@ -1,4 +1,4 @@
-//! Keeps the lineage of a copy's log across checkpoints and snapshots. The *lineage* has the checksums of the first
+//! Keeps the lineage of a replica's log across checkpoints and snapshots. The *lineage* has the checksums of the first
 //! entries of each recent term, and tells apart logs that have the same ids but other contents.
 //!
 //! The file is replaced before each checkpoint, and has the lineage up to the checkpoint's last entry. The rest follows
@@ -45,7 +45,7 @@ pub(super) fn read(disk: &Disk, scan: &Scan, applied: Option<LogId>) -> io::Resu
     Ok(lineage)
 }
 
-/// Reads the file. If it is missing or damaged, the lineage is empty. No job is lost with it, so the copy stays in use.
+/// Reads the file. If it is missing or damaged, the lineage is empty. No job is lost with it, so the replica stays in use.
 fn read_stored(disk: &Disk) -> io::Result<Lineage> {
     let stored = split_damage(small_file::read(&disk.path, NAME))?;
     if let Err(error) = &stored

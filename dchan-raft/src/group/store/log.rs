@@ -33,7 +33,7 @@ use crate::{
 /// For reading, a segment is divided into parts of this length. One task reads the entries that begin in one part.
 const READ_PART_LEN: u32 = 1 << 20;
 
-/// The log and the vote of one copy.
+/// The log and the vote of one replica.
 pub(crate) struct Log {
     disk: Arc<Disk>,
     clock: Arc<Clock>,
@@ -334,7 +334,7 @@ impl Log {
         if is_idle {
             let log = self.clone();
             let task = move || log.write_queue().inspect_err(|error| log.disk.fail(error));
-            // The task runs without its future. An error stops the copy, which is how those who wait learn of it.
+            // The task runs without its future. An error stops the replica, which is how those who wait learn of it.
             drop(self.disk.run(task));
         }
     }

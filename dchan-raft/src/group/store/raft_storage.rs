@@ -37,7 +37,7 @@ pub(crate) type Snapshot = alias::SnapshotOf<TypeConfig, SnapshotData>;
 
 /// The content of a snapshot, which openraft only passes on.
 pub(crate) enum SnapshotData {
-    /// The checkpoint of a copy.
+    /// The checkpoint of a replica.
     Stored(Arc<Checkpoint>),
     /// A snapshot that has arrived from the leader, and is to be installed.
     Received(Box<Received>),
@@ -219,7 +219,7 @@ fn snapshot_of(checkpoint: Arc<Checkpoint>) -> Snapshot {
     Snapshot { meta: checkpoint.header.snapshot_meta(), snapshot: SnapshotData::Stored(checkpoint) }
 }
 
-/// Transfers the checkpoint of another copy in this process. Blocks.
+/// Transfers the checkpoint of another replica in this process. Blocks.
 fn transfer_locally(checkpoint: Arc<Checkpoint>, to: &Store) -> io::Result<Received> {
     let size = Outgoing::size_of(&checkpoint);
     let mut incoming = Incoming::new(&to.disk, checkpoint.header.clone(), size)?;

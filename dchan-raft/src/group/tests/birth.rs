@@ -44,7 +44,7 @@ async fn founders_that_found_at_once_get_one_group() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_error_names_the_founder_that_cannot_keep_a_copy() {
+async fn the_error_names_the_founder_that_cannot_keep_a_replica() {
     for (has_dir, text) in [(false, "data directory"), (true, "earlier version")] {
         let mut cluster = Cluster::new(2, 1);
         cluster.start(1).await;
@@ -70,7 +70,7 @@ async fn a_node_of_an_earlier_release_that_is_no_founder_does_not_matter() {
 }
 
 /// Returns a cluster whose last founder has lost its power after this many changes of its disk during a birth, unless
-/// it had a copy by then.
+/// it had a replica by then.
 async fn interrupted(founders: u64, changes: u64) -> Option<Cluster> {
     let mut cluster = Cluster::new(founders, changes);
     cluster.start_all(1..=founders).await;
@@ -99,7 +99,7 @@ async fn nobody_leads_until_every_founder_has_an_entry() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_founder_that_has_only_promised_finishes_a_birth_in_which_a_copy_is_damaged() {
+async fn a_founder_that_has_only_promised_finishes_a_birth_in_which_a_replica_is_damaged() {
     let mut begun = 0;
     for changes in (0..).step_by(3) {
         let Some(mut cluster) = interrupted(3, changes).await else {
@@ -123,7 +123,7 @@ async fn a_founder_that_has_only_promised_finishes_a_birth_in_which_a_copy_is_da
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_birth_is_replaced_if_the_only_copy_with_its_first_entry_is_damaged() {
+async fn a_birth_is_replaced_if_the_only_replica_with_its_first_entry_is_damaged() {
     let mut begun = 0;
     for changes in (0..).step_by(2) {
         let Some(mut cluster) = interrupted(2, changes).await else {

@@ -296,12 +296,12 @@ impl Cluster {
 
     fn compare(&self) -> Result<(), String> {
         let founders: BTreeSet<_> = self.list.founders.lock().iter().copied().collect();
-        let copies = self.status(self.leading().ok_or("nobody leads")?.0).copies;
-        let ready = copies
-            .iter()
-            .filter(|copy| copy.is_founder && copy.votes && copy.state == ReplicaState::InStep);
-        if copies.len() != founders.len()
-            || ready.map(|copy| copy.node.0).collect::<BTreeSet<_>>() != founders
+        let replicas = self.status(self.leading().ok_or("nobody leads")?.0).copies;
+        let ready = replicas.iter().filter(|replica| {
+            replica.is_founder && replica.votes && replica.state == ReplicaState::InStep
+        });
+        if replicas.len() != founders.len()
+            || ready.map(|replica| replica.node.0).collect::<BTreeSet<_>>() != founders
         {
             return Err("the voters are not the founders".into());
         }
@@ -330,7 +330,7 @@ impl Cluster {
         })
     }
 
-    /// Asserts that no copy was set aside.
+    /// Asserts that no replica was set aside.
     pub(super) fn assert_none_set_aside(&self) {
         for (number, machine) in &self.machines {
             for name in ["damaged-1", "diverged-1", "foreign-1"] {

@@ -9,9 +9,9 @@ use super::{
     machine::Files,
     toy::{Command, Toy, payload},
 };
-use crate::group::{ReplicaState, StoppedCopy, disk::record};
+use crate::group::{ReplicaState, StoppedReplica, disk::record};
 
-/// Returns a group whose copies have a checkpoint, purged segments, compacted blobs, and a log of several segments.
+/// Returns a group whose replicas have a checkpoint, purged segments, compacted blobs, and a log of several segments.
 pub(super) async fn with_all_kinds_of_files(founders: u64) -> Cluster {
     let mut cluster = Cluster::running(founders).await;
     cluster.add(10..30, 600).await;
@@ -106,7 +106,7 @@ async fn a_sole_voter_has_everything_or_says_that_it_is_damaged() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn damaged_copies_are_replaced_and_the_last_two_are_kept() {
+async fn damaged_replicas_are_replaced_and_the_last_two_are_kept() {
     let mut cluster = with_all_kinds_of_files(3).await;
     for name in ["copy/meta", "copy/checkpoint", "copy/mark"] {
         restart_with(&mut cluster, 2, |files| {
@@ -123,7 +123,7 @@ async fn damaged_copies_are_replaced_and_the_last_two_are_kept() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_removed_founder_sets_a_copy_aside_that_is_too_damaged_to_name_its_group() {
+async fn a_removed_founder_sets_a_replica_aside_that_is_too_damaged_to_name_its_group() {
     let mut cluster = Cluster::running(3).await;
     cluster.kill(3).await;
     cluster.set_founders(&[1, 2]);
@@ -137,7 +137,7 @@ async fn a_removed_founder_sets_a_copy_aside_that_is_too_damaged_to_name_its_gro
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_leader_that_cannot_read_a_blob_steps_down_and_gets_a_new_copy() {
+async fn a_leader_that_cannot_read_a_blob_steps_down_and_gets_a_new_replica() {
     let mut cluster = with_all_kinds_of_files(3).await;
     let (leader, term) = cluster.leader().await;
     let member = &cluster.members[&leader];
@@ -157,7 +157,7 @@ async fn a_leader_that_cannot_read_a_blob_steps_down_and_gets_a_new_copy() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_damaged_copy_waits_untouched_while_the_others_have_no_majority() {
+async fn a_damaged_replica_waits_untouched_while_the_others_have_no_majority() {
     for founders in [2, 3] {
         let mut cluster = with_all_kinds_of_files(founders).await;
         let followers = cluster.followers().await;
@@ -168,13 +168,13 @@ async fn a_damaged_copy_waits_untouched_while_the_others_have_no_majority() {
         cluster.fault(followers[0], "is damaged").await;
         cluster.assert_no_leader().await;
         cluster.assert_none_set_aside();
-        let copies: Vec<_> = cluster
+        let replicas: Vec<_> = cluster
             .members
             .keys()
             .flat_map(|number| cluster.status(*number).copies)
             .collect();
         let says_so = |state: &ReplicaState| matches!(state, ReplicaState::Missing(why) if why.contains("is damaged"));
-        assert!(copies.iter().any(|copy| says_so(&copy.state)), "{copies:?}");
+        assert!(replicas.iter().any(|replica| says_so(&replica.state)), "{replicas:?}");
         if let Some(down) = followers.get(1) {
             cluster.start(*down).await;
             cluster.check().await;
@@ -192,7 +192,7 @@ async fn a_salvage_keeps_all_that_can_be_read() {
     cluster.kill(1).await;
     let lost = cluster.machines[&1]
         .process()
-        .enter(|| StoppedCopy::<Toy>::open(DIR.as_ref())?.salvage());
+        .enter(|| StoppedReplica::<Toy>::open(DIR.as_ref())?.salvage());
     assert_eq!(lost.unwrap(), [blob]);
     cluster.start(1).await;
     assert!(cluster.leader().await.1.fence() > fence);
@@ -212,7 +212,7 @@ async fn a_power_failure_during_a_salvage_loses_nothing() {
         cluster.kill(1).await;
         let machine = cluster.machines[&1].clone();
         let salvage =
-            || machine.process().enter(|| StoppedCopy::<Toy>::open(DIR.as_ref())?.salvage());
+            || machine.process().enter(|| StoppedReplica::<Toy>::open(DIR.as_ref())?.salvage());
         machine.state().fuse = Some(changes);
         let is_whole = salvage().is_ok();
         machine.state().fuse = None;
@@ -231,17 +231,17 @@ async fn a_power_failure_during_a_salvage_loses_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_copy_of_several_is_not_salvaged() {
+async fn one_replica_of_several_is_not_salvaged() {
     let mut cluster = Cluster::running(2).await;
     cluster.kill(1).await;
     let refused = cluster.machines[&1]
         .process()
-        .enter(|| StoppedCopy::<Toy>::open(DIR.as_ref())?.salvage());
+        .enter(|| StoppedReplica::<Toy>::open(DIR.as_ref())?.salvage());
     assert!(refused.unwrap_err().to_string().contains("other voters"));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_damaged_copy_that_cannot_name_its_group_prevents_a_birth_on_empty_disks() {
+async fn a_damaged_replica_that_cannot_name_its_group_prevents_a_birth_on_empty_disks() {
     let mut cluster = Cluster::running(3).await;
     for number in 1..=3 {
         cluster.kill(number).await;
@@ -258,7 +258,7 @@ async fn a_damaged_copy_that_cannot_name_its_group_prevents_a_birth_on_empty_dis
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_leader_whose_disk_hangs_does_not_show_a_lost_copy_in_step() {
+async fn a_leader_whose_disk_hangs_does_not_show_a_lost_replica_in_step() {
     let mut cluster = Cluster::running(3).await;
     let ((leader, _), lost) = (cluster.leader().await, cluster.followers().await[0]);
     cluster.machines[&leader].state().latency = secs(1000);

@@ -11,7 +11,7 @@ use super::{
     damage::with_all_kinds_of_files,
     toy::{Command, Toy, payload},
 };
-use crate::group::{FoundError, ReplicaState, StoppedCopy};
+use crate::group::{FoundError, ReplicaState, StoppedReplica};
 
 const SLOW_WRITES: [Duration; 3] = [Duration::from_millis(300), secs(1), secs(2)];
 
@@ -142,7 +142,7 @@ async fn a_group_is_founded_on_slow_disks() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_copy_whose_reads_keep_failing_is_replaced() {
+async fn a_replica_whose_reads_keep_failing_is_replaced() {
     let mut cluster = Cluster::running(3).await;
     let follower = cluster.followers().await[0];
     cluster.kill(follower).await;
@@ -161,19 +161,19 @@ async fn a_salvage_skips_a_payload_that_cannot_be_read() {
     cluster.kill(1).await;
     spoil_sector(&cluster, 1, 12);
     let process = cluster.machines[&1].process();
-    let lost = process.enter(|| StoppedCopy::<Toy>::open(DIR.as_ref())?.salvage());
+    let lost = process.enter(|| StoppedReplica::<Toy>::open(DIR.as_ref())?.salvage());
     assert_eq!(lost.unwrap(), [blob]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_copy_that_makes_no_progress_is_missing() {
+async fn a_replica_that_makes_no_progress_is_missing() {
     let mut cluster = Cluster::running(3).await;
     let (leader, stuck) = (cluster.leader().await.0, cluster.followers().await[0]);
     slow_down(&cluster, &[stuck], secs(3600));
     cluster.add(10..12, 10).await;
     let is_missing = || {
-        let mut copies = cluster.status(leader).copies.into_iter();
-        match copies.find(|copy| copy.node == NodeId(stuck)).unwrap().state {
+        let mut replicas = cluster.status(leader).copies.into_iter();
+        match replicas.find(|replica| replica.node == NodeId(stuck)).unwrap().state {
             ReplicaState::Missing(_) => Ok(()),
             state => Err(format!("{state:?}")),
         }

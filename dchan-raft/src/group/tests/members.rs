@@ -1,4 +1,4 @@
-//! The members follow the founders, and a lost copy makes a new member.
+//! The members follow the founders, and a lost replica makes a new member.
 
 use dchan_core::{Change, NodeId};
 use tokio::time::sleep;
@@ -48,19 +48,21 @@ async fn all_founders_are_replaced_in_turn_without_a_warning() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn nobody_loses_a_vote_until_the_new_founder_has_a_copy() {
+async fn nobody_loses_a_vote_until_the_new_founder_has_a_replica() {
     let mut cluster = Cluster::running(3).await;
     let _without_directory = cluster.start_node(4, false).await;
     cluster.set_founders(&[1, 2, 4]);
     sleep(secs(5)).await;
-    let copies = cluster.status(cluster.leader().await.0).copies;
-    let votes: Vec<_> =
-        copies.iter().map(|copy| (copy.node.0, copy.is_founder, copy.votes)).collect();
+    let replicas = cluster.status(cluster.leader().await.0).copies;
+    let votes: Vec<_> = replicas
+        .iter()
+        .map(|replica| (replica.node.0, replica.is_founder, replica.votes))
+        .collect();
     assert_eq!(votes, [(1, true, true), (2, true, true), (4, true, false), (3, false, true)]);
     assert!(
-        matches!(&copies[2].state, ReplicaState::Missing(why) if why.contains("data directory"))
+        matches!(&replicas[2].state, ReplicaState::Missing(why) if why.contains("data directory"))
     );
-    assert_eq!(copies[2].addr, Some(addr(4)));
+    assert_eq!(replicas[2].addr, Some(addr(4)));
 }
 
 #[tokio::test(start_paused = true)]
@@ -123,7 +125,7 @@ async fn an_emptied_member_gets_a_snapshot_under_load_and_without_an_election() 
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_older_copy_that_is_brought_back_makes_a_new_member() {
+async fn an_older_replica_that_is_brought_back_makes_a_new_member() {
     let mut cluster = Cluster::running(3).await;
     let ((_, term), follower) = (cluster.leader().await, cluster.followers().await[0]);
     let backup = cluster.machines[&follower].files();

@@ -95,7 +95,7 @@ async fn impossible_requests_are_refused() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_leader_that_contradicts_a_committed_entry_makes_a_member_set_its_copy_aside() {
+async fn a_leader_that_contradicts_a_committed_entry_makes_a_member_set_its_replica_aside() {
     let (vote, wrong) = (Vote::new_committed(50, 5), log_id(40, 2));
     let offer = Rpc::Offer { transfer: 1, vote, header: header(wrong), size: 100 };
     for rpc in [append(vote, wrong, vec![], None), offer] {

@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{
     group::{
-        GroupConfig, StoppedCopy,
+        GroupConfig, StoppedReplica,
         clock::Reading,
         disk::{
             blobs::BlobWriter,
@@ -81,7 +81,7 @@ fn write_files() -> std::io::Result<()> {
     let (home, clocks) =
         (Home::new(&GroupConfig::new(DIR.into())), Reading { time: 3000, wall: 1 << 50 });
     home.store(Knowledge::Known(GROUP))?;
-    home.create_copy(|disk| {
+    home.create_replica(|disk| {
         let mut log = LogWriter::create(disk, GROUP, 7, clocks)?;
         let mut checkpoint = CheckpointWriter::new(disk, &header())?;
         let toy = Toy { blobs: [(1, 4)].into(), added: 5 };
@@ -119,12 +119,12 @@ async fn recorded_files_are_written_and_read() {
     let lines = recorded.lines().map(|line| line.split_once(' ').unwrap_or((line, "")));
     machine.set_files(lines.map(|(path, bytes)| (path.into(), unhex(bytes))).collect());
     machine.process().enter(|| {
-        let copy = StoppedCopy::<Toy>::open(DIR.as_ref()).unwrap();
+        let replica = StoppedReplica::<Toy>::open(DIR.as_ref()).unwrap();
         assert_eq!(
-            (copy.state(), copy.damage()),
+            (replica.state(), replica.damage()),
             (&Toy { blobs: [(1, 4), (2, 5), (3, 6)].into(), added: 7 }, None)
         );
-        let blobs = [4, 5, 6].map(|blob| copy.read_blob(blob).unwrap().unwrap());
+        let blobs = [4, 5, 6].map(|blob| replica.read_blob(blob).unwrap().unwrap());
         assert_eq!(blobs, [payload(1, 9), payload(2, 3), payload(3, 130)]);
     });
 }
@@ -163,11 +163,11 @@ fn requests() -> Vec<Request> {
 fn responses() -> Vec<Response> {
     let (vote, last) = (Vote::new_committed(2, 8), Some(log_id(1, 3)));
     let condition = Condition { version: 1, free: 500, reserve: 400, is_leaving: true };
-    let report = |standing, copy| {
+    let report = |standing, replica| {
         Response::Report(Report {
             version: 1,
             standing,
-            copy,
+            copy: replica,
             member: 7,
             fault: Some("why".into()),
         })

@@ -1,4 +1,4 @@
-//! The recovery of a cluster, and copies on real disks.
+//! The recovery of a cluster, and replicas on real disks.
 
 use std::{path::Path, sync::Arc};
 
@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{
     DataDir, RaftConfig, RaftMembership, Recovery, SurvivingQueues, Writes,
-    group::{DIR_NAME, Group, GroupConfig, GroupRecovery, StoppedCopy},
+    group::{DIR_NAME, Group, GroupConfig, GroupRecovery, StoppedReplica},
 };
 
 fn recover(cluster: &Cluster, number: u64, epoch: u32) -> std::io::Result<SurvivingQueues> {
@@ -24,7 +24,7 @@ fn recover(cluster: &Cluster, number: u64, epoch: u32) -> std::io::Result<Surviv
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_survivor_goes_on_alone_and_the_others_set_their_copies_aside() {
+async fn a_survivor_goes_on_alone_and_the_others_set_their_replicas_aside() {
     for changes in 0.. {
         let mut cluster = Cluster::running(3).await;
         fastrand::seed(changes);
@@ -49,7 +49,7 @@ async fn a_survivor_goes_on_alone_and_the_others_set_their_copies_aside() {
         cluster.start(3).await;
         cluster.check().await;
         cluster.members[&2].process.enter(|| {
-            let aside = StoppedCopy::<Toy>::open("/replicated/superseded-1".as_ref()).unwrap();
+            let aside = StoppedReplica::<Toy>::open("/replicated/superseded-1".as_ref()).unwrap();
             assert_eq!((aside.state(), aside.damage()), (&before, None));
             assert_eq!(aside.read_blob(before.blobs[&15]).unwrap(), Some(payload(15, 600)));
         });
@@ -60,7 +60,7 @@ async fn a_survivor_goes_on_alone_and_the_others_set_their_copies_aside() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_survivor_without_an_intact_copy_starts_a_new_group() {
+async fn a_survivor_without_an_intact_replica_starts_a_new_group() {
     let mut cluster = Cluster::running(2).await;
     cluster.kill(1).await;
     cluster.kill(2).await;
@@ -80,7 +80,7 @@ async fn a_survivor_without_an_intact_copy_starts_a_new_group() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn no_recovery_deletes_the_copy_that_an_earlier_one_has_set_aside() {
+async fn no_recovery_deletes_the_replica_that_an_earlier_one_has_set_aside() {
     let mut cluster = Cluster::running(2).await;
     for epoch in 1..=3 {
         cluster.kill(1).await;
@@ -126,7 +126,7 @@ async fn the_recovery_of_a_data_directory_includes_the_group() {
         .await
         .unwrap();
     WAIT.until("the second has it", || all[1].1.read(|toy| toy.added == 1)).await;
-    assert!(StoppedCopy::<Toy>::open(&root.path().join("2").join(DIR_NAME)).is_err(), "it runs");
+    assert!(StoppedReplica::<Toy>::open(&root.path().join("2").join(DIR_NAME)).is_err(), "it runs");
     for (node, group) in all {
         node.shutdown().await.unwrap();
         group.closed().await;

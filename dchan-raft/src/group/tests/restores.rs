@@ -11,12 +11,12 @@ use super::{
     machine::Files,
     toy::Toy,
 };
-use crate::group::{ReplicaState, StoppedCopy};
+use crate::group::{ReplicaState, StoppedReplica};
 
 const LINEAGE: &str = "/replicated/copy/lineage";
 const DIVERGED: &str = "/replicated/diverged-1";
 
-/// The time within which a survivor must report its copy.
+/// The time within which a survivor must report its replica.
 const IN_TIME: Wait = Wait::at_most(secs(30));
 
 /// The files of a majority, and what they have committed.
@@ -84,16 +84,16 @@ impl Cluster {
         sleep(secs(2)).await;
     }
 
-    /// Waits until a member has set its copy aside, and checks that this has the lost key 100.
+    /// Waits until a member has set its replica aside, and checks that this has the lost key 100.
     async fn assert_keeps_lost_key(&mut self, survivor: u64, case: &str) {
         let path = IN_TIME.until(case, || self.status(survivor).diverged).await;
         assert!(path.ends_with("diverged-1"), "{case}: {path}");
         self.check().await;
 
-        let copy = self.members[&survivor]
+        let replica = self.members[&survivor]
             .process
-            .enter(|| StoppedCopy::<Toy>::open(DIVERGED.as_ref()));
-        assert!(copy.unwrap().state().blobs.contains_key(&100), "{case}");
+            .enter(|| StoppedReplica::<Toy>::open(DIVERGED.as_ref()));
+        assert!(replica.unwrap().state().blobs.contains_key(&100), "{case}");
         for (number, machine) in &self.machines {
             assert_eq!(machine.has(DIVERGED), *number == survivor, "{case}: {number}");
         }
@@ -168,7 +168,7 @@ async fn a_survivor_is_noticed_although_nothing_new_is_committed() {
     cluster.start(3).await;
     cluster.assert_keeps_lost_key(3, "an idle majority").await;
 
-    // The report lasts until an operator removes the copy.
+    // The report lasts until an operator removes the replica.
     cluster.members[&3]
         .process
         .enter(|| fs::remove_dir_all(DIVERGED.as_ref()))
@@ -273,7 +273,7 @@ async fn a_lineage_that_is_missing_or_behind_raises_no_alarm() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_copy_of_another_founder_is_replaced() {
+async fn the_replica_of_another_founder_is_replaced() {
     let mut cluster = Cluster::running(3).await;
     let (leader, _) = cluster.leader().await;
     let [victim, follower] = others(leader)[..] else {
@@ -296,10 +296,10 @@ async fn the_copy_of_another_founder_is_replaced() {
     cluster.add(10..12, 10).await;
 }
 
-/// An operator who sees all copies in step may stop the leader, and the new copy has no vote yet.
+/// An operator who sees all replicas in step may stop the leader, and the new replica has no vote yet.
 #[tokio::test(start_paused = true)]
-async fn a_copy_that_the_leader_has_set_aside_is_not_in_step() {
-    // The copy falls silent at different moments between two rounds of the leader.
+async fn a_replica_that_the_leader_has_set_aside_is_not_in_step() {
+    // The replica falls silent at different moments between two rounds of the leader.
     for delay in 0..5 {
         let mut cluster = Cluster::running(3).await;
         let (leader, _) = cluster.leader().await;
@@ -314,29 +314,29 @@ async fn a_copy_that_the_leader_has_set_aside_is_not_in_step() {
         let is_set_aside = || cluster.machines[&victim].has("/replicated/foreign-1");
         WAIT.until("it is set aside", is_set_aside).await;
 
-        let copies = cluster.status(leader).copies;
-        let copy = copies.iter().find(|copy| copy.node == NodeId(victim)).unwrap();
-        assert_ne!(copy.state, ReplicaState::InStep, "delay {delay}");
+        let replicas = cluster.status(leader).copies;
+        let replica = replicas.iter().find(|replica| replica.node == NodeId(victim)).unwrap();
+        assert_ne!(replica.state, ReplicaState::InStep, "delay {delay}");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_founder_that_is_restarted_with_another_copy_is_missing_at_the_next_heartbeat() {
+async fn a_founder_that_is_restarted_with_another_replica_is_missing_at_the_next_heartbeat() {
     let mut cluster = Cluster::running(3).await;
     let (leader, _) = cluster.leader().await;
     let victim = others(leader)[0];
 
     cluster.kill(victim).await;
     cluster.machines[&victim].set_files(cluster.machines[&leader].files());
-    // The slow disk keeps a new copy from catching up at once.
+    // The slow disk keeps a new replica from catching up at once.
     cluster.machines[&victim].state().latency = Duration::from_millis(40);
     cluster.start(victim).await;
 
     let is_missing = || {
-        let copies = cluster.status(leader).copies;
-        copies
+        let replicas = cluster.status(leader).copies;
+        replicas
             .iter()
-            .any(|copy| copy.node == NodeId(victim) && copy.state != ReplicaState::InStep)
+            .any(|replica| replica.node == NodeId(victim) && replica.state != ReplicaState::InStep)
     };
     Wait::at_most(secs(1))
         .every(Duration::from_millis(10))
@@ -357,9 +357,9 @@ async fn a_founder_that_runs_without_a_member_is_stalled() {
     Wait::at_most(secs(10))
         .until("it is stalled", || cluster.status(leader).stalled == [NodeId(stuck)])
         .await;
-    let copies = cluster.status(leader).copies;
-    let copy = copies.iter().find(|copy| copy.node == NodeId(stuck)).unwrap();
-    assert!(matches!(copy.state, ReplicaState::Missing(_)), "{copy:?}");
+    let replicas = cluster.status(leader).copies;
+    let replica = replicas.iter().find(|replica| replica.node == NodeId(stuck)).unwrap();
+    assert!(matches!(replica.state, ReplicaState::Missing(_)), "{replica:?}");
 
     node.abort();
     sleep(secs(1)).await;

@@ -84,10 +84,11 @@ async fn one_full_follower_stops_nothing_and_returns_when_there_is_less_to_keep(
     cluster.add(10..200, 500).await;
     sleep(secs(2)).await;
     assert_eq!((term.lack_of_room(), cluster.status(followers[0]).fault), (None, None));
-    let copy = cluster.status(leader).copies.remove(followers[0] as usize - 1);
+    let replica = cluster.status(leader).copies.remove(followers[0] as usize - 1);
     assert!(
-        copy.votes && matches!(&copy.state, ReplicaState::Missing(why) if why.contains("free")),
-        "{copy:?}"
+        replica.votes
+            && matches!(&replica.state, ReplicaState::Missing(why) if why.contains("free")),
+        "{replica:?}"
     );
     cluster.kill(followers[1]).await;
     WAIT.until("a majority lacks room", || term.lack_of_room()).await;
@@ -98,7 +99,7 @@ async fn one_full_follower_stops_nothing_and_returns_when_there_is_less_to_keep(
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_leader_whose_round_is_held_up_does_not_show_a_full_copy_in_step() {
+async fn a_leader_whose_round_is_held_up_does_not_show_a_full_replica_in_step() {
     let mut cluster = Cluster::running(3).await;
     let ((leader, _), followers) = (cluster.leader().await, cluster.followers().await);
     let state = |cluster: &Cluster, of| cluster.status(leader).copies.remove(of as usize - 1).state;
@@ -146,8 +147,8 @@ async fn the_room_that_a_full_follower_is_said_to_need_is_enough() {
     for first in [10, 210] {
         cluster.add(first..first + 200, 500).await;
         let has_grown = || {
-            let copy = cluster.status(leader).copies.remove(full as usize - 1);
-            let ReplicaState::Missing(reason) = copy.state else {
+            let replica = cluster.status(leader).copies.remove(full as usize - 1);
+            let ReplicaState::Missing(reason) = replica.state else {
                 return None;
             };
             let bytes: u64 = reason.split_once("needs ")?.1.split_once(' ')?.0.parse().unwrap();

@@ -1,7 +1,7 @@
 //! Changes the founders so that the replicated queues can follow, and waits until they have.
 //!
-//! The founders are the voters of the cluster's membership. The queues have a Raft group of their own, with a *copy* on
-//! each founder. They *move* after a change: the copy on a new founder catches up and gets its vote, and that of a
+//! The founders are the voters of the cluster's membership. The queues have a Raft group of their own, with a replica on
+//! each founder. They *move* after a change: the replica on a new founder catches up and gets its vote, and that of a
 //! former founder loses it.
 
 use std::{collections::BTreeSet, time::Duration};
@@ -18,9 +18,9 @@ use crate::{
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// How long a founder that is starting may take to answer, or to report the present copies.
+/// How long a founder that is starting may take to answer, or to report the present replicas.
 const START_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long the move of the queues is waited for while no copy catches up.
+/// How long the move of the queues is waited for while no replica catches up.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// See `Node::change_founders`.
@@ -69,7 +69,7 @@ async fn check(node: &Node, client: &Client, change: &FounderChange) -> Result<(
         added = Some((addr, id));
     }
 
-    wait_for_majority(|| async { Ok(client.copies().await?.all) }).await?;
+    wait_for_majority(|| async { Ok(client.replicas().await?.all) }).await?;
 
     if let Some((addr, id)) = added
         && let Some(reason) = client.why_unfit(id).await.map_err(|error| error.to_string())?
@@ -83,7 +83,7 @@ fn cannot_keep(addr: &Addr, reason: &str) -> String {
     format!("{addr} cannot keep the replicated queues: {reason}")
 }
 
-/// Returns the id of the node at this address once it is ready to keep a copy, or else the reason why it is not.
+/// Returns the id of the node at this address once it is ready to keep a replica, or else the reason why it is not.
 async fn find_new(node: &Node, client: &Client, addr: &Addr) -> Result<NodeId, String> {
     let deadline = Instant::now() + START_TIMEOUT;
     loop {
@@ -95,40 +95,42 @@ async fn find_new(node: &Node, client: &Client, addr: &Addr) -> Result<NodeId, S
     }
 }
 
-/// Asks for the copies until most voters work. Just after a recovery, the leader can still report the lost voters.
+/// Asks for the replicas until most voters work. Just after a recovery, the leader can still report the lost voters.
 async fn wait_for_majority<F>(mut ask: impl FnMut() -> F) -> Result<(), String>
 where
     F: Future<Output = Result<Vec<Replica>, ClientError>>,
 {
     let deadline = Instant::now() + START_TIMEOUT;
     loop {
-        let copies = ask().await.map_err(|error| error.to_string())?;
-        if has_majority(&copies) {
+        let replicas = ask().await.map_err(|error| error.to_string())?;
+        if has_majority(&replicas) {
             return Ok(());
         }
         if Instant::now() >= deadline {
-            let stall = describe_stall(&copies);
+            let stall = describe_stall(&replicas);
             return Err(format!("the replicated queues have stopped, and cannot move: {stall}"));
         }
         sleep(POLL_INTERVAL).await;
     }
 }
 
-/// Returns whether most voters have a working copy.
-fn has_majority(copies: &[Replica]) -> bool {
-    let voters = copies.iter().filter(|copy| copy.votes);
-    let working = voters.clone().filter(|copy| !matches!(copy.state, ReplicaState::Missing(_)));
+/// Returns whether most voters have a working replica.
+fn has_majority(replicas: &[Replica]) -> bool {
+    let voters = replicas.iter().filter(|replica| replica.votes);
+    let working = voters
+        .clone()
+        .filter(|replica| !matches!(replica.state, ReplicaState::Missing(_)));
     working.count() > voters.count() / 2
 }
 
-/// The reason why a node cannot keep a copy.
+/// The reason why a node cannot keep a replica.
 struct Unfit {
     reason: String,
     /// Whether waiting is of no use. If it is not set, the node may only be starting.
     is_final: bool,
 }
 
-/// Asks the node at this address once whether it can keep a copy, and returns its id if it can.
+/// Asks the node at this address once whether it can keep a replica, and returns its id if it can.
 async fn check_new(node: &Node, client: &Client, addr: &Addr) -> Result<NodeId, Unfit> {
     let view = node.view().borrow().clone();
     let mut unfit =
@@ -170,20 +172,20 @@ async fn wait_for_move(
     let mut last_progress = Instant::now();
     loop {
         let founders = node.founders().await.map_err(|error| error.to_string())?;
-        let copies = client.copies().await.map_err(|error| error.to_string())?.all;
+        let replicas = client.replicas().await.map_err(|error| error.to_string())?.all;
 
         // This node, too, may learn of the change late, and must not take the former founders for the goal.
         let ids: BTreeSet<_> = founders.iter().map(|founder| founder.id).collect();
         let knows_change = ids != *before || fits_change(&founders, change);
-        if knows_change && are_voters(&ids, &copies) {
+        if knows_change && are_voters(&ids, &replicas) {
             return Ok(());
         }
 
-        // A large copy may take any time to catch up.
-        if copies.iter().any(|copy| copy.state == ReplicaState::CatchingUp) {
+        // A large replica may take any time to catch up.
+        if replicas.iter().any(|replica| replica.state == ReplicaState::CatchingUp) {
             last_progress = Instant::now();
         } else if last_progress.elapsed() >= STALL_TIMEOUT {
-            return Err(describe_stall(&copies));
+            return Err(describe_stall(&replicas));
         }
         sleep(POLL_INTERVAL).await;
     }
@@ -198,19 +200,22 @@ fn fits_change(founders: &[Founder], change: &FounderChange) -> bool {
     has_added && lacks_removed
 }
 
-/// Returns whether the copies of these founders vote, and no others.
-fn are_voters(founders: &BTreeSet<NodeId>, copies: &[Replica]) -> bool {
-    let voters: BTreeSet<_> =
-        copies.iter().filter(|copy| copy.votes).map(|copy| copy.node).collect();
-    // Comparing nodes is not enough, because the lost copy of a founder has the same node as its new one.
-    voters == *founders && copies.iter().all(|copy| copy.votes == copy.is_founder)
+/// Returns whether the replicas of these founders vote, and no others.
+fn are_voters(founders: &BTreeSet<NodeId>, replicas: &[Replica]) -> bool {
+    let voters: BTreeSet<_> = replicas
+        .iter()
+        .filter(|replica| replica.votes)
+        .map(|replica| replica.node)
+        .collect();
+    // Comparing nodes is not enough, because the lost replica of a founder has the same node as its new one.
+    voters == *founders && replicas.iter().all(|replica| replica.votes == replica.is_founder)
 }
 
-/// Returns why the queues do not move: the first missing copy that they depend on, if there is one.
-fn describe_stall(copies: &[Replica]) -> String {
-    for copy in copies.iter().filter(|copy| copy.is_founder || copy.votes) {
-        if let Some(addr) = &copy.addr
-            && let ReplicaState::Missing(reason) = &copy.state
+/// Returns why the queues do not move: the first missing replica that they depend on, if there is one.
+fn describe_stall(replicas: &[Replica]) -> String {
+    for replica in replicas.iter().filter(|replica| replica.is_founder || replica.votes) {
+        if let Some(addr) = &replica.addr
+            && let ReplicaState::Missing(reason) = &replica.state
         {
             return format!("the copy on {addr} is missing ({reason})");
         }

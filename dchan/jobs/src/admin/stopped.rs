@@ -1,10 +1,10 @@
-//! Reads and salvages the replicated queues in the files of a stopped founder, or in a copy that was set aside.
+//! Reads and salvages the replicated queues in the files of a stopped founder, or in a replica that was set aside.
 
 use std::{io, path::Path, time::Duration};
 
 use bytes::Bytes;
 use dchan_core::{JobId, Namespace};
-use dchan_raft::internal::{DIR_NAME, StoppedCopy};
+use dchan_raft::internal::{DIR_NAME, StoppedReplica};
 
 use crate::{
     JobState,
@@ -18,16 +18,16 @@ use crate::{
     state::{Job, Phase, State, raft_time},
 };
 
-/// The replicated queues as one copy has them, including entries that may not be committed. Its methods block.
+/// The replicated queues as one replica has them, including entries that may not be committed. Its methods block.
 #[expect(missing_debug_implementations, reason = "it holds all jobs")]
-pub struct StoppedQueues(StoppedCopy<State>);
+pub struct StoppedQueues(StoppedReplica<State>);
 
 impl StoppedQueues {
-    /// Reads a data directory, its subdirectory for replicated queues, or a copy that was set aside in that.
+    /// Reads a data directory, its subdirectory for replicated queues, or a replica that was set aside in that.
     ///
     /// # Errors
     ///
-    /// Fails if the node is running, if there is no copy, or if its checkpoint is damaged.
+    /// Fails if the node is running, if there is no replica, or if its checkpoint is damaged.
     pub fn open(dir: &Path) -> io::Result<Self> {
         let subdirectory = dir.join(DIR_NAME);
         let dir = if subdirectory.is_dir() {
@@ -35,15 +35,15 @@ impl StoppedQueues {
         } else {
             dir
         };
-        StoppedCopy::open(dir).map(Self)
+        StoppedReplica::open(dir).map(Self)
     }
 
-    /// Returns whether a data directory has a copy that its node uses.
+    /// Returns whether a data directory has a replica that its node uses.
     pub fn exist_in(data_dir: &Path) -> bool {
         data_dir.join(DIR_NAME).join("copy").exists()
     }
 
-    /// Reads the content of all jobs, and returns the first damage in the copy.
+    /// Reads the content of all jobs, and returns the first damage in the replica.
     pub fn find_damage(&self) -> Option<String> {
         if let Some(damage) = self.damage() {
             return Some(damage.into());
@@ -65,17 +65,17 @@ impl StoppedQueues {
         None
     }
 
-    /// Replaces the copy by what can be read of it, and sets the old one aside. Returns the number of lost contents or
+    /// Replaces the replica by what can be read of it, and sets the old one aside. Returns the number of lost contents or
     /// parts of them. Their jobs fail when it is their turn.
     ///
     /// # Errors
     ///
-    /// Fails with [`InvalidInput`](io::ErrorKind::InvalidInput) if other founders have copies, which may be better.
+    /// Fails with [`InvalidInput`](io::ErrorKind::InvalidInput) if other founders have replicas, which may be better.
     pub fn salvage(self) -> io::Result<usize> {
         self.0.salvage().map(|lost| lost.len())
     }
 
-    /// Returns why the copy may lack changes that it has had.
+    /// Returns why the replica may lack changes that it has had.
     pub fn damage(&self) -> Option<&str> {
         self.0.damage()
     }

@@ -1,6 +1,6 @@
-//! What operators ask of the replicated queues: whether there are any, how far their copies are, exports and imports.
+//! What operators ask of the replicated queues: whether there are any, how far their replicas are, exports and imports.
 //!
-//! A *copy*, or *replica*, is one node's log and state of all queues. A node that has one is a *member* of their Raft
+//! A replica is one node's log and state of all queues. A node that has one is a *member* of their Raft
 //! group. A founder is *listed* while it is in the view.
 
 use std::time::{Duration, UNIX_EPOCH};
@@ -31,7 +31,7 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 const LATE_STATUS_TIMEOUT: Duration = Duration::from_secs(4);
 /// How long a request to a member waits before each check of whether that member is silent.
 const SILENCE_CHECK_PERIOD: Duration = Duration::from_millis(50);
-/// How long a member whose copy the leader misses gets to show that it runs.
+/// How long a member whose replica the leader misses gets to show that it runs.
 const LIVENESS_TIMEOUT: Duration = Duration::from_millis(200);
 
 impl Client {
@@ -72,7 +72,7 @@ impl Client {
         let answers = join_all(asked).await;
         for (founder, answer) in listed.iter().zip(answers) {
             let reason = match answer {
-                // The founder knows that the cluster has the group, even if it has no copy itself.
+                // The founder knows that the cluster has the group, even if it has no replica itself.
                 Ok(Status { is_known: true, .. }) => return Ok(true),
                 Ok(Status { fault, .. }) => fault,
                 // A founder without this service has no replica.
@@ -105,7 +105,7 @@ impl Client {
             };
 
             // A follower may name a leader that has failed, so only the leader itself can tell.
-            Ok(may_lead && self.copies().await?.leader == at)
+            Ok(may_lead && self.replicas().await?.leader == at)
         })
     }
 
@@ -128,9 +128,9 @@ impl Client {
                 return Ok(None);
             }
 
-            let copies = self.copies().await?.all;
-            let own = copies.into_iter().find(|copy| copy.node == me && copy.is_founder);
-            Ok(match own.map(|copy| (copy.state, copy.votes)) {
+            let replicas = self.replicas().await?.all;
+            let own = replicas.into_iter().find(|replica| replica.node == me && replica.is_founder);
+            Ok(match own.map(|replica| (replica.state, replica.votes)) {
                 Some((ReplicaState::InStep, true)) => None,
                 Some((ReplicaState::Missing(reason), _)) => {
                     Some(format!("its replica is missing: {reason}"))
@@ -140,7 +140,7 @@ impl Client {
         })
     }
 
-    /// Asks a node what it knows of the group. Only nodes that can keep a copy have this service.
+    /// Asks a node what it knows of the group. Only nodes that can keep a replica have this service.
     pub(crate) fn status_of(&self, at: NodeId) -> Erased<'_, Result<Status, CallError>> {
         Erased::new(async move { self.node.ask_node(at, STATUS, (), STATUS_TIMEOUT).await })
     }
@@ -153,11 +153,11 @@ impl Client {
         Erased::new(async move {
             loop {
                 sleep(SILENCE_CHECK_PERIOD).await;
-                if !self.is_copy_missing(at).await {
+                if !self.is_replica_missing(at).await {
                     continue;
                 }
 
-                // A node that runs can lack its copy too, for example while it starts or its disk is full.
+                // A node that runs can lack its replica too, for example while it starts or its disk is full.
                 let answer: Result<Status, _> = self
                     .node
                     .ask_live_node(at, STATUS, (), LIVENESS_TIMEOUT, LIVENESS_TIMEOUT)
@@ -169,8 +169,8 @@ impl Client {
         })
     }
 
-    /// Returns whether a leader says that the copy of the founder `at` is missing.
-    async fn is_copy_missing(&self, at: NodeId) -> bool {
+    /// Returns whether a leader says that the replica of the founder `at` is missing.
+    async fn is_replica_missing(&self, at: NodeId) -> bool {
         let view = self.node.view().borrow().clone();
         let is_member = members(&view).any(|(id, _)| *id == at);
         if !is_member {
@@ -178,14 +178,14 @@ impl Client {
         }
 
         // Without a leader, the caller's request ends by its own timeout.
-        let Ok(copies) = self.copies().await else {
+        let Ok(replicas) = self.replicas().await else {
             return false;
         };
-        let copy = copies.all.iter().find(|copy| copy.node == at && copy.is_founder);
-        copy.is_some_and(|copy| matches!(copy.state, ReplicaState::Missing(_)))
+        let replica = replicas.all.iter().find(|replica| replica.node == at && replica.is_founder);
+        replica.is_some_and(|replica| matches!(replica.state, ReplicaState::Missing(_)))
     }
 
-    /// Returns why a node could not keep a copy of the queues as they are now.
+    /// Returns why a node could not keep a replica of the queues as they are now.
     pub(crate) async fn why_unfit(&self, node: NodeId) -> Result<Option<String>, ClientError> {
         match self.ask_if_known(Request::Query(Query::WhyUnfit(node))).await? {
             Some(Answer::WhyUnfit(reason)) => Ok(reason),
@@ -195,9 +195,9 @@ impl Client {
         }
     }
 
-    pub async fn copies(&self) -> Result<Copies, ClientError> {
+    pub async fn replicas(&self) -> Result<Copies, ClientError> {
         match self.query(Query::Copies).await? {
-            Answer::Copies(copies) => Ok(copies),
+            Answer::Copies(replicas) => Ok(replicas),
             _ => Err(ClientError::unexpected()),
         }
     }

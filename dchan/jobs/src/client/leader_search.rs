@@ -4,7 +4,7 @@
 //! each node that may lead once. While a node is slow to answer or has no connection, it *probes* the others, in case
 //! that node is frozen or gone.
 //!
-//! The nodes that may lead are the *founders* (the Raft voters) and the *members*, which the view shows with a copy of
+//! The nodes that may lead are the *founders* (the Raft voters) and the *members*, which the view shows with a replica of
 //! the queues. A *process* is one run of a node's program, and is named by its `Boot`.
 
 use std::{collections::BTreeMap, future::pending, sync::Arc, time::Duration};

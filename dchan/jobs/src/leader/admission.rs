@@ -2,7 +2,7 @@
 //!
 //! [`Capacity`] has the rule for each of the two resources.
 //!
-//! The *founders* are the nodes that each keep a copy of all queues. A *tick* adds the job of a schedule that is due. A
+//! The *founders* are the nodes that each keep a replica of all queues. A *tick* adds the job of a schedule that is due. A
 //! *reason* is either the text that tells a client why it is refused (`Reasons`), or the error of a failed attempt,
 //! which stays with its job and so takes memory (`fit_reason`).
 

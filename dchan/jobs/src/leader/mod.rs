@@ -296,18 +296,18 @@ impl Leader {
     /// Waits until a founder is silent, and returns its address.
     async fn silent_founder(&self) -> Addr {
         loop {
-            let copies = self.raft.status().borrow().copies.clone();
+            let replicas = self.raft.status().borrow().copies.clone();
             let links = self.node.links().borrow().clone();
-            for copy in copies.into_iter().filter(|copy| copy.is_founder) {
-                // A connection that is silent shows it first. After its end, the founder's copy is missing.
-                let is_silent = match links.get(&copy.node) {
+            for replica in replicas.into_iter().filter(|replica| replica.is_founder) {
+                // A connection that is silent shows it first. After its end, the founder's replica is missing.
+                let is_silent = match links.get(&replica.node) {
                     Some(link) if link.alive => false,
-                    _ if matches!(copy.state, ReplicaState::Missing(_)) => true,
-                    _ => !QueueHost(&self.node).unresponsive_for(copy.node).is_zero(),
+                    _ if matches!(replica.state, ReplicaState::Missing(_)) => true,
+                    _ => !QueueHost(&self.node).unresponsive_for(replica.node).is_zero(),
                 };
                 if is_silent
-                    && copy.node != self.node.id()
-                    && let Some(addr) = copy.addr
+                    && replica.node != self.node.id()
+                    && let Some(addr) = replica.addr
                 {
                     return addr;
                 }

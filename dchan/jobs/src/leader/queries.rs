@@ -171,7 +171,7 @@ fn group_counts(leader: &Leader, queue: &Namespace, group: &str) -> JobCounts {
     })
 }
 
-/// Returns why a node could not keep a copy of the queues as they are now.
+/// Returns why a node could not keep a replica of the queues as they are now.
 async fn why_unfit(leader: &Leader, node: NodeId) -> Option<String> {
     let format = leader.raft.read(State::format);
     match leader.raft.is_understood_by(node, format as u32).await {

@@ -141,7 +141,7 @@ impl Leader {
         })
     }
 
-    /// Returns the metrics of all queues, without those of the founders' copies.
+    /// Returns the metrics of all queues, without those of the founders' replicas.
     pub(crate) fn metrics(&self) -> QueueLeaderMetrics {
         let mut metrics = QueueLeaderMetrics::default();
         let now = raft_time(self.raft.now());

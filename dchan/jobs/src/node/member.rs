@@ -1,7 +1,7 @@
-//! This node's copy of the replicated queues: answers clients, and leads when it is elected.
+//! This node's replica of the replicated queues: answers clients, and leads when it is elected.
 //!
 //! The *group* is the Raft group of all queues. A cluster has none until a request first needs one: it is *unborn*, and
-//! its founding is its *birth*. A *fault* is why this node cannot use its copy, such as a damaged file.
+//! its founding is its *birth*. A *fault* is why this node cannot use its replica, such as a damaged file.
 
 use std::{
     path::PathBuf,
@@ -37,7 +37,7 @@ const FIRST_ELECTION_TIMEOUT: Duration = Duration::from_secs(2);
 /// The part of a node with a data directory. It is idle unless the node is or was a founder.
 pub(crate) struct Member {
     pub(crate) node: Node,
-    /// The directory with this copy, and with those that were set aside.
+    /// The directory with this replica, and with those that were set aside.
     pub(crate) dir: PathBuf,
     group: Group<State>,
     wall_clock: WallClock,
@@ -183,7 +183,7 @@ impl Member {
         }
 
         // This node is elected, but cannot act as the leader.
-        let reason = describe_missing_copies(&self.group.status().borrow().copies)
+        let reason = describe_missing_replicas(&self.group.status().borrow().copies)
             .unwrap_or_else(|| "no majority of the founders follows it".into());
         Answer::NotLeader { leader: None, reason }
     }
@@ -208,10 +208,11 @@ impl Member {
 
     /// Tells a client where to ask.
     fn redirect(&self) -> Answer {
-        let Status { is_known, leader, fault, copies, .. } = self.group.status().borrow().clone();
+        let Status { is_known, leader, fault, copies: replicas, .. } =
+            self.group.status().borrow().clone();
         let reason = if let Some(fault) = fault {
             fault
-        } else if let Some(missing) = describe_missing_copies(&copies) {
+        } else if let Some(missing) = describe_missing_replicas(&replicas) {
             missing
         } else if is_known {
             "it knows no leader, which a majority of the founders must elect".into()
@@ -225,12 +226,12 @@ impl Member {
     }
 }
 
-/// Says which copies an elected leader lacks while no majority follows it.
-pub(crate) fn describe_missing_copies(copies: &[Replica]) -> Option<String> {
+/// Says which replicas an elected leader lacks while no majority follows it.
+pub(crate) fn describe_missing_replicas(replicas: &[Replica]) -> Option<String> {
     let mut missing = Vec::new();
-    for copy in copies {
-        if let ReplicaState::Missing(reason) = &copy.state
-            && let Some(addr) = &copy.addr
+    for replica in replicas {
+        if let ReplicaState::Missing(reason) = &replica.state
+            && let Some(addr) = &replica.addr
         {
             missing.push(format!("{addr}: {reason}"));
         }

@@ -42,7 +42,7 @@ impl Replicated {
         })
     }
 
-    /// Keeps a copy of the queues whenever this node is a founder. Call it once, in the node's runtime.
+    /// Keeps a replica of the queues whenever this node is a founder. Call it once, in the node's runtime.
     pub fn keep(&self, config: GroupConfig, wall_clock: WallClock) {
         match Member::start(&self.node, config, wall_clock) {
             Ok(member) => {

@@ -1,4 +1,4 @@
-//! What a node tells the overview and the metrics about its copy of the replicated queues.
+//! What a node tells the overview and the metrics about its replica of the replicated queues.
 
 use std::{path::Path, sync::Arc};
 
@@ -12,18 +12,18 @@ use dchan_report::{
 use crate::{
     leader::Leader,
     node::{
-        member::{Member, describe_missing_copies},
+        member::{Member, describe_missing_replicas},
         replicated::Replicated,
     },
 };
 
 impl Replicated {
-    /// Returns the report of this node's copy, or `None` if the node cannot keep one.
+    /// Returns the report of this node's replica, or `None` if the node cannot keep one.
     pub fn report(&self) -> Option<ReplicaReport> {
         let member = self.member.get()?;
         let status = member.group().status().borrow().clone();
         let leader = member.leader_with_majority().map(|leader| LeaderReport {
-            copies: copy_rows(self.node.id(), &status.copies),
+            copies: replica_rows(self.node.id(), &status.copies),
             stalled: stalled_names(&status),
             lack_of_room: leader.lack_of_room(),
             singletons: leader.singletons(),
@@ -39,12 +39,12 @@ impl Replicated {
         let mut lack_of_majority = None;
         let mut elected = None;
         if leader.is_none() {
-            lack_of_majority = describe_missing_copies(&status.copies);
+            lack_of_majority = describe_missing_replicas(&status.copies);
             elected = member.leader();
         }
 
         Some(ReplicaReport {
-            has_copy: member.has_copy(&status),
+            has_copy: member.has_replica(&status),
             fault: status.fault,
             slow_disk: member.group().disk_speed().slowness,
             diverged: status.diverged,
@@ -54,7 +54,7 @@ impl Replicated {
         })
     }
 
-    /// Returns the directory of this node's copy, or `None` if the node cannot keep one.
+    /// Returns the directory of this node's replica, or `None` if the node cannot keep one.
     pub fn dir(&self) -> Option<&Path> {
         Some(&self.member.get()?.dir)
     }
@@ -82,17 +82,17 @@ impl Replicated {
 }
 
 impl Member {
-    /// Returns `None` unless this node has a copy.
+    /// Returns `None` unless this node has a replica.
     pub(crate) fn metrics(&self) -> Option<ReplicaMetrics> {
         let status = self.group().status().borrow().clone();
-        if !self.has_copy(&status) {
+        if !self.has_replica(&status) {
             return None;
         }
 
         let mut metrics = ReplicaMetrics::default();
         if let Some(leader) = self.leader_with_majority() {
             let mut leader_metrics = leader.metrics();
-            count_copies(&status.copies, &mut leader_metrics);
+            count_replicas(&status.copies, &mut leader_metrics);
             metrics.leader = Some(leader_metrics);
         }
         let follows = status.leader.is_some_and(|leader| leader != self.node.id());
@@ -109,8 +109,8 @@ impl Member {
         self.leader().filter(|leader| leader.has_majority())
     }
 
-    /// Returns whether this node has a copy, even one that it cannot use.
-    fn has_copy(&self, status: &Status) -> bool {
+    /// Returns whether this node has a replica, even one that it cannot use.
+    fn has_replica(&self, status: &Status) -> bool {
         let view = self.node.view().borrow().clone();
         let is_listed = view
             .nodes
@@ -120,56 +120,59 @@ impl Member {
     }
 }
 
-/// Counts the copies of the founders. One without a vote is not in step, because it cannot stand in for another yet.
-fn count_copies(copies: &[Replica], metrics: &mut QueueLeaderMetrics) {
-    for copy in copies.iter().filter(|copy| copy.is_founder) {
-        match copy.state {
-            ReplicaState::InStep if copy.votes => metrics.in_step += 1,
+/// Counts the replicas of the founders. One without a vote is not in step, because it cannot stand in for another yet.
+fn count_replicas(replicas: &[Replica], metrics: &mut QueueLeaderMetrics) {
+    for replica in replicas.iter().filter(|replica| replica.is_founder) {
+        match replica.state {
+            ReplicaState::InStep if replica.votes => metrics.in_step += 1,
             ReplicaState::InStep | ReplicaState::CatchingUp => metrics.catching_up += 1,
             ReplicaState::Missing(_) => metrics.missing += 1,
         }
     }
 }
 
-/// Describes the copies that the queues depend on, in the order of their addresses.
-pub fn copy_rows(leader: NodeId, copies: &[Replica]) -> Vec<CopyRow> {
-    let mut rows: Vec<_> = copies
+/// Describes the replicas that the queues depend on, in the order of their addresses.
+pub fn replica_rows(leader: NodeId, replicas: &[Replica]) -> Vec<CopyRow> {
+    let mut rows: Vec<_> = replicas
         .iter()
-        .filter(|copy| copy.is_founder || copy.votes)
-        .map(|copy| copy_row(leader, copy))
+        .filter(|replica| replica.is_founder || replica.votes)
+        .map(|replica| replica_row(leader, replica))
         .collect();
 
-    // A founder's new copy comes before the lost one at the same address.
+    // A founder's new replica comes before the lost one at the same address.
     rows.sort_by(|left, right| (&left.node, !left.founder).cmp(&(&right.node, !right.founder)));
     rows
 }
 
-fn copy_row(leader: NodeId, copy: &Replica) -> CopyRow {
+fn replica_row(leader: NodeId, replica: &Replica) -> CopyRow {
     let mut row = CopyRow::default();
-    row.node = name_of(copy);
-    (row.state, row.reason) = match &copy.state {
+    row.node = name_of(replica);
+    (row.state, row.reason) = match &replica.state {
         ReplicaState::InStep => (CopyState::InStep, String::new()),
         ReplicaState::CatchingUp => (CopyState::CatchingUp, String::new()),
         ReplicaState::Missing(reason) => (CopyState::Missing, reason.clone()),
     };
-    row.leads = copy.node == leader;
-    row.founder = copy.is_founder;
-    row.votes = copy.votes;
+    row.leads = replica.node == leader;
+    row.founder = replica.is_founder;
+    row.votes = replica.votes;
     row
 }
 
-/// Returns the names of the founders whose copies are neither in step nor making progress.
+/// Returns the names of the founders whose replicas are neither in step nor making progress.
 fn stalled_names(status: &Status) -> Vec<String> {
-    let founders = status.copies.iter().filter(|copy| copy.is_founder);
+    let founders = status.copies.iter().filter(|replica| replica.is_founder);
     founders
-        .filter(|copy| status.stalled.contains(&copy.node))
+        .filter(|replica| status.stalled.contains(&replica.node))
         .map(name_of)
         .collect()
 }
 
-/// Returns the address of the node that has a copy, or its id if the address is unknown.
-fn name_of(copy: &Replica) -> String {
-    copy.addr.as_ref().map_or_else(|| copy.node.to_string(), ToString::to_string)
+/// Returns the address of the node that has a replica, or its id if the address is unknown.
+fn name_of(replica: &Replica) -> String {
+    replica
+        .addr
+        .as_ref()
+        .map_or_else(|| replica.node.to_string(), ToString::to_string)
 }
 
 #[cfg(test)]
@@ -177,22 +180,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_copy_without_a_vote_counts_as_catching_up() {
-        let copy = |is_founder, votes, state| Replica {
+    fn a_replica_without_a_vote_counts_as_catching_up() {
+        let replica = |is_founder, votes, state| Replica {
             node: NodeId(1),
             addr: None,
             is_founder,
             votes,
             state,
         };
-        let copies = [
-            copy(true, true, ReplicaState::InStep),
-            copy(true, false, ReplicaState::InStep),
-            copy(true, true, ReplicaState::Missing("it is down".into())),
-            copy(false, true, ReplicaState::InStep),
+        let replicas = [
+            replica(true, true, ReplicaState::InStep),
+            replica(true, false, ReplicaState::InStep),
+            replica(true, true, ReplicaState::Missing("it is down".into())),
+            replica(false, true, ReplicaState::InStep),
         ];
         let mut metrics = QueueLeaderMetrics::default();
-        count_copies(&copies, &mut metrics);
+        count_replicas(&replicas, &mut metrics);
         assert_eq!((metrics.in_step, metrics.catching_up, metrics.missing), (1, 1, 1));
     }
 }

@@ -7,17 +7,17 @@ use imbl::{OrdMap, ordmap::DiffItem};
 /// The tag of nodes that have a disk for queues.
 pub const QUEUES_TAG: &str = "dchan.queues";
 
-/// Iterates over the nodes that the view shows with a copy of the replicated queues.
+/// Iterates over the nodes that the view shows with a replica of the replicated queues.
 pub fn members(view: &View) -> impl Iterator<Item = (&NodeId, &NodeEntry)> {
     view.nodes.iter().filter(|(_, entry)| is_member(entry))
 }
 
-/// Returns whether the view shows a node with a copy of replicated queues.
+/// Returns whether the view shows a node with a replica of replicated queues.
 pub(crate) fn has_members(node: &Node) -> bool {
     members(&node.view().borrow()).next().is_some()
 }
 
-/// Waits until the view shows a node with a copy of replicated queues. Returns `false` if the membership ends before.
+/// Waits until the view shows a node with a replica of replicated queues. Returns `false` if the membership ends before.
 pub async fn wait_for_members(node: &Node) -> bool {
     let mut views = node.view();
     let mut searched = OrdMap::new();

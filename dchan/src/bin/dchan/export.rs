@@ -325,7 +325,7 @@ pub(crate) async fn list_files(path: &Path, stop: &Stop) -> Result<Exit, Failure
     }
     write_to_stdout(lines, stop).await?;
 
-    match files.damage_of_copy() {
+    match files.damage_of_replica() {
         Some(damage) => Err(damage),
         None => Ok(Exit::Done),
     }

@@ -1,6 +1,6 @@
 //! `dchan founders`: lists and changes the Raft voters.
 //!
-//! The founders also replicate the queues. The list ends with the state of each founder's *copy* of them, and a change
+//! The founders also replicate the queues. The list ends with the state of each founder's replica of them, and a change
 //! is complete only when the queues have moved to the new founders.
 
 use std::time::Duration;
@@ -30,8 +30,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 struct Listing {
     founders: Vec<Founder>,
     has_leader: bool,
-    /// The copies of the replicated queues. The founders are listed even if these are unknown.
-    copies: Result<Vec<CopyRow>, QueueError>,
+    /// The replicas of the replicated queues. The founders are listed even if these are unknown.
+    replicas: Result<Vec<CopyRow>, QueueError>,
 }
 
 /// Runs `dchan founders`, which ends with the list of founders after any change.
@@ -59,10 +59,10 @@ pub(crate) async fn run(args: FoundersArgs, stop: Stop) -> Result<Exit, Failure>
     let finished = stop.interrupt(changing_and_listing, STOPPED_WITHOUT_ANSWER).await;
     shut_down(node).await;
 
-    let Listing { founders, has_leader, copies } = finished??;
+    let Listing { founders, has_leader, replicas } = finished??;
     let mut text = founders_table(&founders);
-    if let Ok(copies) = &copies {
-        text += &copies_table(copies);
+    if let Ok(replicas) = &replicas {
+        text += &replicas_table(replicas);
     }
     write_to_stdout(text, &stop).await?;
 
@@ -74,7 +74,7 @@ pub(crate) async fn run(args: FoundersArgs, stop: Stop) -> Result<Exit, Failure>
     if !has_leader {
         return Err(Failure::new(Exit::Incomplete, anyhow!(NO_LEADER)));
     }
-    if let Err(error) = copies {
+    if let Err(error) = replicas {
         return Err(Failure::new(Exit::Incomplete, error));
     }
     Ok(Exit::Done)
@@ -141,41 +141,41 @@ fn not_moved(error: &MembershipError) -> Failure {
     Failure::new(Exit::NoAnswer, error)
 }
 
-/// Returns the copies of the replicated queues. There are none if the cluster has never had such queues.
-async fn copies(node: &Node) -> Result<Vec<CopyRow>, QueueError> {
-    match internal::copies(node).await? {
-        Some((_leader, copies)) => Ok(copies),
+/// Returns the replicas of the replicated queues. There are none if the cluster has never had such queues.
+async fn replicas(node: &Node) -> Result<Vec<CopyRow>, QueueError> {
+    match internal::replicas(node).await? {
+        Some((_leader, replicas)) => Ok(replicas),
         None => Ok(Vec::new()),
     }
 }
 
-/// The copies of the replicated queues as a table, after an empty line. It is empty if there are none.
-pub(crate) fn copies_table(copies: &[CopyRow]) -> String {
-    if copies.is_empty() {
+/// The replicas of the replicated queues as a table, after an empty line. It is empty if there are none.
+pub(crate) fn replicas_table(replicas: &[CopyRow]) -> String {
+    if replicas.is_empty() {
         return String::new();
     }
 
     let mut rows = vec![["COPY OF THE QUEUES", "STATE", ""].map(str::to_owned)];
-    rows.extend(copies.iter().map(|copy| {
-        let note = match copy {
+    rows.extend(replicas.iter().map(|replica| {
+        let note = match replica {
             CopyRow { state: CopyState::Missing, reason, .. } => reason,
             CopyRow { founder: false, .. } => "former founder, still needed",
             CopyRow { votes: false, .. } => "no vote yet",
             CopyRow { leads: true, .. } => "leads them",
             _ => "",
         };
-        [Escaped(&copy.node).to_string(), copy.state.to_string(), Escaped(note).to_string()]
+        [Escaped(&replica.node).to_string(), replica.state.to_string(), Escaped(note).to_string()]
     }));
     format!("\n{}", table(&rows))
 }
 
-/// Finds out who the founders are, and in what state they and their copies are.
+/// Finds out who the founders are, and in what state they and their replicas are.
 async fn list(node: &Node) -> Result<Listing, Failure> {
     let mut founders =
         node.founders().await.map_err(|error| Failure::new(Exit::Incomplete, error))?;
     if has_quorum(node) {
-        let copies = copies(node).await;
-        return Ok(Listing { founders, has_leader: true, copies });
+        let replicas = replicas(node).await;
+        return Ok(Listing { founders, has_leader: true, replicas });
     }
 
     // Without a leader the view is outdated. The overview asks the nodes themselves, so it shows which founders respond.
@@ -189,8 +189,8 @@ async fn list(node: &Node) -> Result<Listing, Failure> {
             .any(|row| row.name == founder.addr.as_str() && row.votes && row.silent == 0.0);
     }
 
-    // The copies are left out, because asking for them would wait for a leader.
-    Ok(Listing { founders, has_leader: false, copies: Ok(Vec::new()) })
+    // The replicas are left out, because asking for them would wait for a leader.
+    Ok(Listing { founders, has_leader: false, replicas: Ok(Vec::new()) })
 }
 
 fn founders_table(founders: &[Founder]) -> String {

@@ -21,7 +21,7 @@ use crate::{
     args::ListArgs,
     escape::{Escaped, escape_json},
     exit::{Exit, Failure},
-    founders::copies_table,
+    founders::replicas_table,
     node::{has_quorum, shut_down, start_viewer},
     output::write_to_stdout,
     service::service_of,
@@ -220,7 +220,7 @@ impl fmt::Display for Cluster {
         let Some(Statistics { copies, channels, troubles, hints, .. }) = &self.statistics else {
             return Ok(());
         };
-        f.write_str(&copies_table(copies))?;
+        f.write_str(&replicas_table(copies))?;
         f.write_str(&replicated_table(channels))?;
 
         if !troubles.is_empty() || !hints.is_empty() {

@@ -1,7 +1,7 @@
-//! Detects problems of the replicated queues and their copies, and queues that could be replicated.
+//! Detects problems of the replicated queues and their replicas, and queues that could be replicated.
 //!
-//! A *copy* is one node's replica of all replicated queues. Their leader lists the copies. A copy has `founder` set if
-//! it is the present copy of a founder, and `votes` if it counts towards a majority. It is *missing* if its node does
+//! The leader of the replicated queues lists their replicas. A replica has `founder` set if
+//! it is the present replica of a founder, and `votes` if it counts towards a majority. It is *missing* if its node does
 //! not respond or cannot keep it, and *stalled* if its node runs but it has long been neither up to date nor catching
 //! up.
 
@@ -22,8 +22,8 @@ use crate::overview::{
 
 /// The leader may need this many seconds to notice that a founder has started.
 const START_SECONDS: f64 = 10.0;
-/// How the fault of a founder that has not been sent a copy begins, in all releases.
-const AWAITS_COPY: &str = "this founder has no copy";
+/// How the fault of a founder that has not been sent a replica begins, in all releases.
+const AWAITS_REPLICA: &str = "this founder has no copy";
 /// How the leader's remedy for a shortage begins, whatever keeps the jobs in that queue.
 const RUN_WORKERS: &str = "Run workers for the largest queue";
 pub(super) const RECOVERY_NOTE: &str =
@@ -32,7 +32,7 @@ pub(super) const RECOVERY_NOTE: &str =
 pub(super) fn find(snapshot: &Snapshot, parts: &Parts<'_>) -> Vec<Trouble> {
     let mut troubles = Vec::new();
 
-    // Each node reports on its own copy, with or without a leader. The loss of most copies is one problem.
+    // Each node reports on its own replica, with or without a leader. The loss of most replicas is one problem.
     let lost = lost_majority(parts);
     for (node, report) in &parts.nodes {
         if let Some(fault) = fault_of(report)
@@ -62,26 +62,26 @@ pub(super) fn find(snapshot: &Snapshot, parts: &Parts<'_>) -> Vec<Trouble> {
         return troubles;
     };
 
-    // Only the leader reports shortages and missing copies.
+    // Only the leader reports shortages and missing replicas.
     troubles.extend(shortages(leader, snapshot, parts));
-    for copy in &leader.copies {
+    for replica in &leader.copies {
         let report = parts
             .nodes
             .iter()
-            .find(|(node, _)| *node == copy.node)
+            .find(|(node, _)| *node == replica.node)
             .map(|(_, report)| *report);
-        let is_stalled = leader.stalled.contains(&copy.node);
-        if needs_recovery(copy, &leader.copies)
-            && !is_explained(copy, is_stalled, report, &snapshot.nodes)
+        let is_stalled = leader.stalled.contains(&replica.node);
+        if needs_recovery(replica, &leader.copies)
+            && !is_explained(replica, is_stalled, report, &snapshot.nodes)
         {
-            troubles.push(missing(copy, &leader.copies, parts));
+            troubles.push(missing(replica, &leader.copies, parts));
         }
     }
     troubles
 }
 
-/// Returns whether a missing copy needs no problem of its own, because its node reports a fault, or is just starting or
-/// stopping. Starting does not excuse a stalled copy, or a founder that keeps restarting would never be reported.
+/// Returns whether a missing replica needs no problem of its own, because its node reports a fault, or is just starting or
+/// stopping. Starting does not excuse a stalled replica, or a founder that keeps restarting would never be reported.
 fn is_explained(
     copy: &CopyRow,
     is_stalled: bool,
@@ -95,7 +95,7 @@ fn is_explained(
         // A node that is starting or stopping sends no report.
         None => nodes
             .iter()
-            .any(|node| node.name == copy.node && node.votes && node.silent < SILENT_SECONDS),
+            .any(|node| node.name == replica.node && node.votes && node.silent < SILENT_SECONDS),
     }
 }
 
@@ -163,25 +163,25 @@ fn fault_of(report: &Report) -> Option<&str> {
     report.replica.as_ref()?.fault.as_deref()
 }
 
-/// Returns the cause of a node's fault. A founder that waits for a copy cannot know why it gets none, and earlier
-/// releases guess that there is no leader. If there is a leader, its reason for the missing copy is used instead.
+/// Returns the cause of a node's fault. A founder that waits for a replica cannot know why it gets none, and earlier
+/// releases guess that there is no leader. If there is a leader, its reason for the missing replica is used instead.
 fn cause<'a>(parts: &Parts<'a>, node: &str, fault: &'a str) -> &'a str {
     let leader = parts.replicated.and_then(|replicated| replicated.leader.as_ref());
-    let copies = leader.map_or(&[][..], |leader| &leader.copies);
-    let copy = copies
-        .iter()
-        .find(|copy| copy.founder && copy.node == node && copy.state == CopyState::Missing);
-    match copy {
-        Some(copy) if fault.starts_with(AWAITS_COPY) => &copy.reason,
+    let replicas = leader.map_or(&[][..], |leader| &leader.copies);
+    let replica = replicas.iter().find(|replica| {
+        replica.founder && replica.node == node && replica.state == CopyState::Missing
+    });
+    match replica {
+        Some(replica) if fault.starts_with(AWAITS_REPLICA) => &replica.reason,
         _ => fault,
     }
 }
 
-/// Returns the founders that run without a copy, if the queues have no leader and the others are no majority.
+/// Returns the founders that run without a replica, if the queues have no leader and the others are no majority.
 fn lost_majority<'a>(parts: &Parts<'a>) -> Vec<&'a str> {
     let mut lost = Vec::new();
     for (node, report) in &parts.nodes {
-        if fault_of(report).is_some_and(|fault| fault.starts_with(AWAITS_COPY)) {
+        if fault_of(report).is_some_and(|fault| fault.starts_with(AWAITS_REPLICA)) {
             lost.push(*node);
         }
     }
@@ -264,7 +264,7 @@ fn slow_disk(node: &str, reason: &str) -> Trouble {
         .todo("Check that disk, and what else uses it.")
 }
 
-/// Reports a copy that its node has set aside at `path`, because it has changes that the other founders have lost.
+/// Reports a replica that its node has set aside at `path`, because it has changes that the other founders have lost.
 fn diverged(node: &str, path: &str) -> Trouble {
     let what = format!("the replicated queues have lost changes that {node} had confirmed");
     let why = format!(
@@ -344,9 +344,9 @@ fn remedy(report: &ShortageReport, snapshot: &Snapshot, parts: &Parts<'_>) -> St
     room::remedy_besides_workers(row).unwrap_or_else(|| RUN_WORKERS.into()) + alternatives
 }
 
-/// Reports that the leader refuses pushes for `reason`. `all` is all copies.
+/// Reports that the leader refuses pushes for `reason`. `all` is all replicas.
 fn full(reason: &str, all: &[CopyRow]) -> Trouble {
-    // Workers can finish jobs only while a majority of the copies works.
+    // Workers can finish jobs only while a majority of the replicas works.
     let or_work = if spare_votes(all).is_some() {
         ", or let workers finish jobs"
     } else {
@@ -357,38 +357,38 @@ fn full(reason: &str, all: &[CopyRow]) -> Trouble {
         .todo(format!("Free disk space{or_work}. Do not delete queue files."))
 }
 
-/// Returns how many more copies may fail, or `None` if no majority works.
+/// Returns how many more replicas may fail, or `None` if no majority works.
 fn spare_votes(all: &[CopyRow]) -> Option<usize> {
-    let voters = all.iter().filter(|copy| copy.votes);
-    let working = voters.clone().filter(|copy| copy.state != CopyState::Missing).count();
+    let voters = all.iter().filter(|replica| replica.votes);
+    let working = voters.clone().filter(|replica| replica.state != CopyState::Missing).count();
     let majority = voters.count() / 2 + 1;
     working.checked_sub(majority)
 }
 
-/// Returns whether an operator should bring a copy back. The copy of a former founder matters only if the
-/// queues have stopped, and its node has not begun a new copy.
-fn needs_recovery(copy: &CopyRow, all: &[CopyRow]) -> bool {
-    let is_replaced = all.iter().any(|other| other.founder && other.node == copy.node);
-    let is_needed = copy.votes && !is_replaced && spare_votes(all).is_none();
-    copy.state == CopyState::Missing && (copy.founder || is_needed)
+/// Returns whether an operator should bring a replica back. The replica of a former founder matters only if the
+/// queues have stopped, and its node has not begun a new replica.
+fn needs_recovery(replica: &CopyRow, all: &[CopyRow]) -> bool {
+    let is_replaced = all.iter().any(|other| other.founder && other.node == replica.node);
+    let is_needed = replica.votes && !is_replaced && spare_votes(all).is_none();
+    replica.state == CopyState::Missing && (replica.founder || is_needed)
 }
 
-fn missing(copy: &CopyRow, all: &[CopyRow], parts: &Parts<'_>) -> Trouble {
+fn missing(replica: &CopyRow, all: &[CopyRow], parts: &Parts<'_>) -> Trouble {
     const REPLACE: &str = "If it is lost, run `dchan founders replace`.";
     const KEEP: &str = "Keep its files: the queues cannot move to another founder now.";
     const LAST: &str = " If another copy fails, the queues stop.";
     let (is_critical, risk, otherwise) = match spare_votes(all) {
         None => (true, " Too few copies are left, so the queues have stopped.", KEEP),
-        Some(0) => (!may_be_restarting(&copy.node, parts), LAST, REPLACE),
+        Some(0) => (!may_be_restarting(&replica.node, parts), LAST, REPLACE),
         _ => (false, "", REPLACE),
     };
 
-    let what = format!("the copy of the replicated queues on {} is missing", copy.node);
+    let what = format!("the copy of the replicated queues on {} is missing", replica.node);
     Trouble::new(Kind::CopyMissing, what)
         .critical_if(is_critical)
-        .on("node", &copy.node)
+        .on("node", &replica.node)
         .cells(&["copy"])
-        .why(format!("Their leader reports “{}”.{risk}", copy.reason))
+        .why(format!("Their leader reports “{}”.{risk}", replica.reason))
         .todo(format!("Start that node, or fix the cause, such as a full disk. {otherwise}"))
 }
 
@@ -428,11 +428,11 @@ mod tests {
     }
 
     #[test]
-    fn the_leader_says_why_a_founder_gets_no_copy() {
+    fn the_leader_says_why_a_founder_gets_no_replica() {
         let guess = "this founder has no copy of the replicated queues: run `dchan recover`";
         let mut old = voter("old", CopyState::Missing, true);
         old.reason = "its dchan is too old".into();
-        let leader = LeaderReport { copies: vec![old], ..LeaderReport::default() };
+        let leader = LeaderReport { replicas: vec![old], ..LeaderReport::default() };
         let replicated = Replicated { leader: Some(leader), ..Replicated::default() };
         let parts = Parts { replicated: Some(&replicated), ..Parts::default() };
 
@@ -443,19 +443,19 @@ mod tests {
 
     #[test]
     fn a_founder_that_keeps_starting_is_not_excused_for_ever() {
-        let copy = voter("a", CopyState::Missing, true);
+        let replica = voter("a", CopyState::Missing, true);
         let nodes = [NodeRow { name: "a".into(), votes: true, ..NodeRow::default() }];
         for report in [None, Some(&Report::default())] {
-            assert!(is_explained(&copy, false, report, &nodes));
-            assert!(!is_explained(&copy, true, report, &nodes));
+            assert!(is_explained(&replica, false, report, &nodes));
+            assert!(!is_explained(&replica, true, report, &nodes));
         }
     }
 
     #[test]
     fn a_former_founder_is_missed_only_if_the_queues_have_stopped() {
         let missed = |all: &[CopyRow]| {
-            let missed = all.iter().filter(|copy| needs_recovery(copy, all));
-            missed.map(|copy| copy.node.clone()).collect::<Vec<_>>()
+            let missed = all.iter().filter(|replica| needs_recovery(replica, all));
+            missed.map(|replica| replica.node.clone()).collect::<Vec<_>>()
         };
         let mut all = vec![
             voter("a", CopyState::InStep, true),
@@ -463,7 +463,7 @@ mod tests {
             voter("former", CopyState::Missing, false),
         ];
         assert!(missed(&all).is_empty());
-        // The founder b loses its copy, and begins a new one.
+        // The founder b loses its replica, and begins a new one.
         all[1].votes = false;
         all.push(voter("b", CopyState::Missing, false));
         assert_eq!(missed(&all), ["former"]);

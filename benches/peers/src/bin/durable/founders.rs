@@ -133,7 +133,7 @@ impl system::System for Founders {
         };
         let queue = self.queue(name, Policy::Plain).await?;
 
-        let replicas = dchan::internal::copies(&self.pushing).await?;
+        let replicas = dchan::internal::replicas(&self.pushing).await?;
         let (leader, _) = replicas.context("the queues have no leader")?;
         let view = self.pushing.view().borrow().clone();
         let address = view.nodes.get(&leader).context("the leader has left")?.addr.to_string();

@@ -1,4 +1,4 @@
-//! What `dchan jobs --from` reads: a backup, or a founder's copy of the replicated queues.
+//! What `dchan jobs --from` reads: a backup, or a founder's replica of the replicated queues.
 
 use std::{io, ops::ControlFlow, path::PathBuf};
 
@@ -18,17 +18,17 @@ use crate::{
 pub(super) struct Files {
     path: PathBuf,
     /// `None` for a backup, which is read anew each time instead of being kept in memory.
-    copy: Option<StoppedQueues>,
+    replica: Option<StoppedQueues>,
 }
 
 impl Files {
     pub(super) fn open(path: PathBuf) -> Result<Self, Failure> {
         if path.exists() && !path.is_dir() {
-            return Ok(Self { path, copy: None });
+            return Ok(Self { path, replica: None });
         }
 
         match StoppedQueues::open(&path) {
-            Ok(copy) => Ok(Self { path, copy: Some(copy) }),
+            Ok(replica) => Ok(Self { path, replica: Some(replica) }),
             Err(error) => {
                 let context = format!("cannot read the replicated queues in {}", path.display());
                 Err(Failure::new(Exit::Broken, anyhow!(error).context(context)))
@@ -37,8 +37,8 @@ impl Files {
     }
 
     pub(super) async fn names(&self) -> Result<Vec<Namespace>, Failure> {
-        if let Some(copy) = &self.copy {
-            return Ok(copy.names());
+        if let Some(replica) = &self.replica {
+            return Ok(replica.names());
         }
 
         let checked = check_backup(self.path.clone(), Vec::new()).await;
@@ -53,20 +53,20 @@ impl Files {
         selection: &Selection,
         mut take: impl FnMut(JobId, io::Result<ExportedJob>) -> ControlFlow<()>,
     ) -> Result<Option<Failure>, Failure> {
-        let Some(copy) = &self.copy else {
+        let Some(replica) = &self.replica else {
             return match export_backup(&self.path, selection, take) {
                 Ok(names) => self.check_queue(&selection.queue, &names).map(|()| None),
                 Err(error) => Ok(Some(self.unreadable_backup(error))),
             };
         };
 
-        self.check_queue(&selection.queue, &copy.names())?;
-        for (id, job) in copy.jobs(selection) {
+        self.check_queue(&selection.queue, &replica.names())?;
+        for (id, job) in replica.jobs(selection) {
             if take(id, job).is_break() {
                 break;
             }
         }
-        Ok(self.damage_of_copy())
+        Ok(self.damage_of_replica())
     }
 
     /// Names a job that nearly matches a selection without any job, if there is one.
@@ -93,9 +93,9 @@ impl Files {
         Ok(())
     }
 
-    /// Returns the failure for a copy that could be read only in part.
-    pub(super) fn damage_of_copy(&self) -> Option<Failure> {
-        let damage = self.copy.as_ref()?.damage()?;
+    /// Returns the failure for a replica that could be read only in part.
+    pub(super) fn damage_of_replica(&self) -> Option<Failure> {
+        let damage = self.replica.as_ref()?.damage()?;
         let error =
             anyhow!("the copy was read up to its damage, so later changes are missing: {damage}");
         Some(Failure::new(Exit::Broken, error))

@@ -182,7 +182,7 @@ async fn find_open(node: &Node, only: Option<&Namespace>, errors: &mut Errors) -
 
 /// Returns the leader of the replicated queues and their status, if the cluster has any.
 async fn find_replicated(node: &Node) -> Result<Option<(NodeId, Vec<QueueStatus>)>, QueueError> {
-    let Some((leader, _)) = internal::copies(node).await? else {
+    let Some((leader, _)) = internal::replicas(node).await? else {
         return Ok(None);
     };
     let statuses = QueueStore::replicated(node).status().await?;

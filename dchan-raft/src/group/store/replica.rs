@@ -1,4 +1,4 @@
-//! A copy: its log, the state after the applied entries, and the checkpoint from which it would start again.
+//! A replica: its log, the state after the applied entries, and the checkpoint from which it would start again.
 //!
 //! - A *blob* is a payload that the state refers to by number. It is *live* until the state releases it. The
 //!   `BlobIndex` has its *place*: a file, an offset, a length and a checksum.
@@ -64,7 +64,7 @@ const MAX_GAP: u32 = 2048;
 /// Blobs with their places.
 type Places = Vec<(u64, Place)>;
 
-/// What the files of a copy contain.
+/// What the files of a replica contain.
 pub(crate) struct Stored {
     pub(crate) scan: Scan,
     pub(crate) contents: Contents,
@@ -104,7 +104,7 @@ impl Stored {
         Ok(())
     }
 
-    /// Finishes what a crash has interrupted, and returns the writer of the log. The copy must have been checked.
+    /// Finishes what a crash has interrupted, and returns the writer of the log. The replica must have been checked.
     pub(crate) fn resume(&mut self, disk: &Arc<Disk>) -> io::Result<LogWriter> {
         let mut writer = LogWriter::resume(disk, &self.scan)?;
 
@@ -120,7 +120,7 @@ impl Stored {
     }
 }
 
-/// A copy that is open.
+/// A replica that is open.
 pub(crate) struct Store {
     pub(crate) group: GroupId,
     pub(crate) member: MemberId,
@@ -133,7 +133,7 @@ pub(crate) struct Store {
     pub(crate) applied: Arc<Mutex<Applied>>,
     pub(crate) blobs: Mutex<BlobIndex>,
     pub(crate) recent: Mutex<RecentBlobs>,
-    /// The last entry that the copy knew as committed when it was opened.
+    /// The last entry that the replica knew as committed when it was opened.
     pub(crate) committed: Option<LogId>,
     /// The checkpoint that is in effect.
     checkpoint: Mutex<Option<Arc<Checkpoint>>>,
@@ -142,7 +142,7 @@ pub(crate) struct Store {
 }
 
 impl Store {
-    /// Opens a copy with the state of its checkpoint. Blocks.
+    /// Opens a replica with the state of its checkpoint. Blocks.
     pub(crate) fn open(
         disk: &Arc<Disk>,
         state_type: StateType,
@@ -182,7 +182,7 @@ impl Store {
             is_starting: AtomicBool::new(false),
         };
 
-        // The log and the checkpoint hold their files by now. All others were left over when the copy stopped.
+        // The log and the checkpoint hold their files by now. All others were left over when the replica stopped.
         disk.delete_unused_files()?;
 
         observe(|| Step::Opened {
@@ -211,7 +211,7 @@ impl Store {
         LogSummary { lineage, committed, term }
     }
 
-    /// Returns whether the copy has never had an entry of a leader. The entry at index 0 does not count, because it is
+    /// Returns whether the replica has never had an entry of a leader. The entry at index 0 does not count, because it is
     /// written when the group is founded.
     pub(crate) fn is_blank(&self) -> bool {
         self.log.last().next_index() <= 1 && self.checkpoint().is_none()
@@ -229,7 +229,7 @@ impl Store {
         let growth_before = applied.backlog.growth;
         let result =
             applied.apply(entry, slot.as_ref(), &mut self.blobs.lock(), &mut self.recent.lock());
-        // The copy stops while the state is still locked, so that no checkpoint gets half of an entry.
+        // The replica stops while the state is still locked, so that no checkpoint gets half of an entry.
         let output = result.inspect_err(|error| self.disk.fail(error))?;
 
         // The disk's reserve depends on this estimate, so it grows with the state.
@@ -357,7 +357,7 @@ impl Store {
     }
 
     /// Replaces the checkpoint by one of the present state, and moves the live blobs out of the files with the numbers
-    /// `to_empty`. Unless it has stopped the copy, an error changes nothing. Blocks.
+    /// `to_empty`. Unless it has stopped the replica, an error changes nothing. Blocks.
     pub(crate) fn write_checkpoint(&self, to_empty: &BTreeSet<u32>) -> io::Result<Arc<Checkpoint>> {
         let _writing = self.writing.lock();
 
@@ -461,7 +461,7 @@ impl Store {
         Checkpoint::publish(&self.disk, &temporary)?;
 
         // The memory may not suffice for two states, so the old state is freed first. The empty state in its place is
-        // never stored: no entry is applied and no checkpoint is taken meanwhile, and an error stops the copy.
+        // never stored: no entry is applied and no checkpoint is taken meanwhile, and an error stops the replica.
         let outdated = std::mem::replace(&mut self.applied.lock().state, (self.state_type.new)());
         drop(outdated);
         let loaded = checkpoint.load(self.state_type);
