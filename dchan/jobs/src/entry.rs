@@ -362,9 +362,9 @@ pub(crate) enum End {
 
 /// When a job may begin, and whether it replaces another one.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub(crate) struct PushOptions {
-    pub(crate) priority: Priority,
-    pub(crate) group: Option<Box<str>>,
+pub struct PushOptions {
+    pub priority: Priority,
+    pub group: Option<Box<str>>,
     /// The time after the push from which on the job does not begin.
     pub(crate) expires_in: Option<Millis>,
     /// The job takes the unique key from the job that has it.

@@ -18,7 +18,7 @@ pub use crate::{
     client::{
         Client, ClientError,
         list::{as_list, has_stopped as list_has_stopped, stop_list},
-        ordered::{Destination, Fate, Item, ItemOptions, OrderedPusher},
+        ordered::{Destination, Fate, Item, OrderedPusher},
         scan::{ExportedOrError, MAX_FOLLOW_UPS, Scan, ScanProgress},
         time_limit,
     },
@@ -47,6 +47,7 @@ pub use crate::{
         warnings::push_warnings,
     },
     protocol::MAX_TEXT_LEN,
+    push::Push,
     view::{
         budget::{BASE_MEMORY, MEMORY_TAG, MaxMemory},
         tags::{QUEUES_TAG, members, wait_for_members},

@@ -15,6 +15,7 @@
 //! | `node` | `Replicated`, which each node owns: its client and, on a disk, its `member` of the group |
 //! | `admin` | what an operator does: changes of the founders, exports, and salvage |
 //! | `options`, `info`, `error` | what a program sets, and what it is told |
+//! | `push` | the options of one push, and their conversion to requests and entries |
 //! | `view` | the tags by which nodes announce their disks and their memory |
 //! | `base` | small helpers |
 //! | `internal` | the list of what the other dchan crates use |
@@ -76,6 +77,8 @@ mod leader;
 mod node;
 mod options;
 mod protocol;
+#[allow(missing_docs, reason = "only `internal` exports its items")]
+mod push;
 #[cfg(test)]
 mod recorded_tests;
 mod state;

@@ -9,7 +9,7 @@
 //! A *format* is a version of the log (`entry::Format`). A *service* is the number under which a node takes one kind of
 //! calls. Each admits only so many calls at a time.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use bytes::Bytes;
 use dchan_core::{JobCounts, JobId, Namespace, NodeId, internal::FencedOutcome};
@@ -23,7 +23,6 @@ use crate::{
         BundleId, Cursor, Event, Format, JobNumber, Millis, NewJob, Obstacle, Origin, Outcome,
         PushOptions, Recurring, RestorePosition, Role, Settings,
         backup::{Additions, Head, Record},
-        millis,
     },
     info::{
         JobPage,
@@ -180,7 +179,7 @@ pub(crate) enum LeaseAction {
 }
 
 /// The options of a push that release 0.4 lacks. Most need format 2.
-#[derive(Clone, Default, Serialize, Deserialize)]
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct PushExtras {
     pub(crate) retries: Retries,
     /// When the job is due, in milliseconds since 1970. This replaces its delay.
@@ -819,11 +818,6 @@ pub(crate) fn check_records(records: &[Record]) -> Result<(), String> {
 }
 
 impl PushExtras {
-    /// Sets when the job is due. A time before 1970 counts as the start of that year.
-    pub(crate) fn set_at(&mut self, time: SystemTime) {
-        self.at = Some(time.duration_since(UNIX_EPOCH).map_or(0, millis));
-    }
-
     fn format(&self) -> Format {
         if self.role.is_some() {
             Format::Three

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, io, time::Duration};
 use dchan_core::{Headers, JobId, Namespace, StoredMessage};
 use dchan_jobs::{
     Priority,
-    internal::{Destination, Item, ItemOptions, OrderedPusher},
+    internal::{Destination, Item, OrderedPusher, Push, millis},
 };
 use serde::{Serialize, Serializer};
 
@@ -71,24 +71,24 @@ impl<'a> Row<'a> {
         let id = self.id.and_then(|id| id.try_into().ok()).ok_or("`id` is null")?;
         let id = JobId(u128::from_be_bytes(id));
 
-        let options = ItemOptions {
-            delay: self.delay()?,
-            remember: REMEMBER,
-            priority: self.priority()?,
-            group: self.group.map(Box::from),
-            unique: self.unique_key.map(Box::from),
-            // Each row without a key gets a run of its own anyway, so a table may have this as its default.
-            until_begun: self.until_begun == Some(true) && self.unique_key.is_some(),
-            attempts: self.attempts()?,
-            headers: self.headers()?,
-        };
+        let mut push = Push::new(id);
+        push.set_delay(self.delay()?);
+        push.job.remember = millis(REMEMBER);
+        push.job.unique = self.unique_key.map(Box::from);
+        push.options.priority = self.priority()?;
+        push.options.group = self.group.map(Box::from);
+        push.retries.attempts = self.attempts()?;
+        // Each row without a key gets a run of its own anyway, so a table may have this as its default.
+        push.until_begun = self.until_begun == Some(true) && self.unique_key.is_some();
+
+        let headers = self.headers()?;
         let job = self.job.ok_or("`job` is null")?;
         let precision = numbers::check(job)?;
 
         Ok(Prepared {
             number: self.number,
             id,
-            item: pusher.item(self.destination()?, id, &message(job)?, options)?,
+            item: pusher.item(self.destination()?, push, &headers, &message(job)?)?,
             has_unique_key: self.unique_key.is_some(),
             precision,
         })

@@ -21,7 +21,8 @@ use crate::{
         truncated,
     },
     options::retry::Retries,
-    protocol::{Answer, Copies, MAX_REASON_LEN, PushExtras, Query, Request, STATUS},
+    protocol::{Answer, Copies, MAX_REASON_LEN, Query, Request, STATUS},
+    push::Push,
     view::tags::{has_members, members},
 };
 
@@ -271,14 +272,14 @@ impl Client {
             is_failed: state == JobState::Failed,
         };
 
-        let metadata = NewJob {
+        let mut push = Push::from(NewJob {
             delay: millis(job.due_in),
             unique: unique.map(Into::into),
             remember: millis(remember),
             past: Some(past),
             ..NewJob::new(id)
-        };
-        let options = PushOptions {
+        });
+        push.options = PushOptions {
             priority: job.priority,
             group: job.group.map(Into::into),
             expires_in: job.expires_in.map(millis),
@@ -286,26 +287,14 @@ impl Client {
         };
 
         // A job counts up to 255 attempts by itself, and its retry options have the rest.
-        let retries = Retries { overflow: attempts.saturating_sub(u8::MAX.into()), ..job.retries };
+        push.retries = Retries { overflow: attempts.saturating_sub(u8::MAX.into()), ..job.retries };
+
         let topic = job.topic.as_deref().map(Namespace::new).transpose();
         let topic = topic
             .map_err(|error| ClientError::Refused(format!("the topic is invalid: {error}")))?;
+        push.role = topic.map(Role::Event);
 
-        // Extras need a later format, so a job that can do without them has none.
-        let extras = if retries == Retries::NONE && topic.is_none() {
-            None
-        } else {
-            Some(Box::new(PushExtras {
-                retries,
-                role: topic.map(Role::Event),
-                ..PushExtras::default()
-            }))
-        };
-
-        match self
-            .push_with(queue, metadata, options, extras, &headers, message, false)
-            .await?
-        {
+        match self.push_with(queue, push, &headers, message, false).await? {
             Outcome::Added => Ok(PushOutcome::Added(id)),
             Outcome::Known { id, state } => Ok(PushOutcome::Known { id, state }),
             _ => Err(ClientError::unexpected()),

@@ -42,19 +42,17 @@ use self::{
 use crate::{
     JobState, PushOutcome, QueueChange, QueueError, QueueJob, QueueStatus, ScheduleStatus,
     base::content::{self, PART_LEN},
-    entry::{
-        Cursor, JobNumber, Millis, NewJob, Origin, Outcome, PushOptions, Recurring, Settings,
-        Upload,
-    },
+    entry::{Cursor, JobNumber, Millis, NewJob, Origin, Outcome, Recurring, Settings, Upload},
     info::status::{JobEnd, JobStatus},
     options::{
         limits::{Limits, Rate},
         warnings,
     },
     protocol::{
-        Action, Answer, ContentPart, LeaseRequest, MAX_SUBSCRIBERS, MAX_TEXT_LEN, PushExtras,
-        Query, Request, check_name,
+        Action, Answer, ContentPart, LeaseRequest, MAX_SUBSCRIBERS, MAX_TEXT_LEN, Query, Request,
+        check_name,
     },
+    push::Push,
     state::{MAX_QUEUES, MAX_SCHEDULES, MAX_SUBSCRIPTIONS},
     targets,
 };
@@ -204,35 +202,29 @@ impl Client {
         headers: &'a Headers,
         message: StoredMessage,
     ) -> Erased<'a, Result<Outcome, ClientError>> {
-        Erased::new(async move {
-            self.push_with(queue, job, PushOptions::default(), None, headers, message, false)
-                .await
-        })
+        Erased::new(async move { self.push_with(queue, job.into(), headers, message, false).await })
     }
 
     /// Adds a job. One of up to [`PART_LEN`] bytes joins the next bundle at once, so that its future is small.
-    #[expect(clippy::too_many_arguments, reason = "these are the parts of a push")]
     pub(crate) fn push_with<'a>(
         &'a self,
         queue: &'a Namespace,
-        job: NewJob,
-        options: PushOptions,
-        extras: Option<Box<PushExtras>>,
+        push: Push,
         headers: &Headers,
         message: StoredMessage,
         waits_for_room: bool,
     ) -> impl Future<Output = Result<Outcome, ClientError>> + use<'a> {
-        let id = job.id;
+        let id = push.job.id;
         let size = (message.schema.len() + message.value.len()) as u64;
 
-        if let Err(error) = self.check_push(queue, &job, &options, size) {
+        if let Err(error) = self.check_push(queue, &push, size) {
             return Either::Left(ready(Err(error)));
         }
 
         // This happens before the future is first polled, so that pushes keep the order of their calls.
         let content = content::encode(headers, &message);
         let is_large = content.len() > PART_LEN;
-        let push = Action::Push { job, size, content, options, extras };
+        let push = push.into_action(size, content);
         let submitted = if waits_for_room {
             Either::Right(self.submit_waiting(queue, push, is_large))
         } else {
@@ -280,13 +272,9 @@ impl Client {
     }
 
     /// Refuses a push that is invalid, and warns of options that can hardly be meant.
-    fn check_push(
-        &self,
-        queue: &Namespace,
-        job: &NewJob,
-        options: &PushOptions,
-        size: u64,
-    ) -> Result<(), ClientError> {
+    fn check_push(&self, queue: &Namespace, push: &Push, size: u64) -> Result<(), ClientError> {
+        let Push { job, options, .. } = push;
+
         let limit = QueueHost(&self.node).max_message();
         if size > limit {
             return Err(ClientError::TooLarge { size, limit });

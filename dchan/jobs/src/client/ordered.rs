@@ -3,20 +3,20 @@
 //! The node's own session judges each command singly, and sends on after an error. An [`OrderedPusher`] has a session of its
 //! own, and sends the consecutive items of each destination as a *run*, which stops at its first refusal (`state/runs`).
 
-use std::{fmt, time::Duration};
+use std::fmt;
 
 use dchan_core::{
-    Headers, JobId, Namespace, StoredMessage,
+    Headers, Namespace, StoredMessage,
     internal::{Erased, QueueHost, environment},
 };
 
 use super::{Client, ClientError, check_limits, split_first_parts, window};
 use crate::{
-    Priority,
     base::content::{self, PART_LEN},
-    entry::{BundleId, Event, NewJob, Outcome, PushOptions, millis},
-    options::{retry::Retries, topic::check_topic},
-    protocol::{Action, Command, MAX_BUNDLE_COMMANDS, MAX_BUNDLE_WEIGHT, PushExtras},
+    entry::{BundleId, Outcome},
+    options::topic::check_topic,
+    protocol::{Action, Command, MAX_BUNDLE_COMMANDS, MAX_BUNDLE_WEIGHT},
+    push::Push,
 };
 
 /// Sends one bundle at a time.
@@ -30,19 +30,6 @@ pub struct OrderedPusher<'a> {
 pub enum Destination {
     Queue(Namespace),
     Topic(Namespace),
-}
-
-/// What an item has besides its destination, its id and its message.
-#[derive(Default)]
-pub struct ItemOptions {
-    pub delay: Duration,
-    pub remember: Duration,
-    pub priority: Priority,
-    pub group: Option<Box<str>>,
-    pub unique: Option<Box<str>>,
-    pub until_begun: bool,
-    pub attempts: Option<u32>,
-    pub headers: Headers,
 }
 
 /// A job or an event that is checked and encoded.
@@ -87,47 +74,23 @@ impl<'a> OrderedPusher<'a> {
     pub fn item(
         &self,
         destination: Destination,
-        id: JobId,
+        push: Push,
+        headers: &Headers,
         message: &StoredMessage,
-        options: ItemOptions,
     ) -> Result<Item, String> {
-        let ItemOptions {
-            delay,
-            remember,
-            priority,
-            group,
-            unique,
-            until_begun,
-            attempts,
-            headers,
-        } = options;
-        let delay = millis(delay);
-        let remember = millis(remember);
-        let job = NewJob { delay, remember, unique, ..NewJob::new(id) };
-        let options = PushOptions { priority, group, ..PushOptions::default() };
         let size = (message.schema.len() + message.value.len()) as u64;
 
         headers.check().map_err(|error| error.to_string())?;
-        let checked = self.client.check_push(destination.name(), &job, &options, size);
+        let checked = self.client.check_push(destination.name(), &push, size);
         checked.map_err(|error| error.to_string())?;
 
-        let content = content::encode(&headers, message);
+        let content = content::encode(headers, message);
         let action = match &destination {
-            Destination::Queue(_) => {
-                let extras = (attempts.is_some() || until_begun).then(|| {
-                    let retries = Retries::new(attempts, None);
-                    Box::new(PushExtras { retries, until_begun, ..PushExtras::default() })
-                });
-                Action::Push { job, size, content, options, extras }
-            }
+            Destination::Queue(_) => push.into_action(size, content),
             Destination::Topic(topic) => {
                 check_topic(topic.as_str())?;
-                if job.unique.is_some() || until_begun || attempts.is_some() {
-                    return Err("an event takes neither a unique key nor attempts".into());
-                }
+                let event = push.into_event(topic)?;
                 self.client.check_event_size(size).map_err(|error| error.to_string())?;
-
-                let event = Event { id: id.child(topic.as_str()), delay, remember, options };
                 Action::Publish { event, size, content }
             }
         };

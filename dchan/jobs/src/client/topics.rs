@@ -10,9 +10,10 @@ use super::{Client, ClientError};
 use crate::{
     Published, SubscriptionStatus,
     base::content,
-    entry::{Event, NewJob, Outcome},
+    entry::{Event, Outcome},
     options::topic::MAX_EVENT_LEN,
     protocol::{Action, Answer, Query},
+    push::Push,
     state::MAX_SUBSCRIPTIONS,
     targets,
 };
@@ -73,7 +74,7 @@ impl Client {
             let id = event.id;
             let size = (message.schema.len() + message.value.len()) as u64;
             self.check_event_size(size)?;
-            self.check_push(topic, &NewJob::from(&event), &event.options, size)?;
+            self.check_push(topic, &Push::from(&event), size)?;
 
             let content = content::encode(&headers, &message);
             let publish = Action::Publish { event, size, content };

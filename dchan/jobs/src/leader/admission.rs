@@ -15,8 +15,9 @@ use super::{
     losses,
 };
 use crate::{
-    entry::{JobNumber, NewJob, PushOptions, Role},
+    entry::{JobNumber, NewJob, Role},
     protocol::{Action, Command},
+    push::Push,
     state::{Job, QueueNumber, State, Usage, usage},
 };
 
@@ -111,11 +112,12 @@ impl<'a> Admission<'a> {
         &mut self,
         name: &Namespace,
         queue: Option<QueueNumber>,
-        job: &NewJob,
-        options: &PushOptions,
-        role: Option<&Role>,
+        push: &Push,
         is_held: impl Fn(JobNumber) -> bool,
     ) -> Decision {
+        let Push { job, options, .. } = push;
+        let role = push.role.as_ref();
+
         // A batch that has begun can be closed even while its queues are refused. A follow-up that begins a batch gets no
         // such favour, as a runaway producer could add any number of those.
         let closes_batch =

@@ -43,14 +43,13 @@ use crate::{
     JobState, QueueChange,
     entry::{
         BundleId, Cursor, Entry, Event, Holder, JobNumber, Millis, NO_PAYLOAD, NewJob, Op, Outcome,
-        PushOptions, Recurring, RestorePosition, Return, Role, Step, Tick,
+        Recurring, RestorePosition, Return, Role, Step, Tick,
         backup::{self, Record},
     },
     info::selection::PageChange,
     options::retry::Retries,
-    protocol::{
-        Action, Answer, Command, DELETED, LeaseAction, LeaseRequest, PushExtras, Request, STOPPING,
-    },
+    protocol::{Action, Answer, Command, DELETED, LeaseAction, LeaseRequest, Request, STOPPING},
+    push::{Placement, Push},
     state::{GroupKey, Phase, QueueNumber, ScheduleKey, State, UNGROUPED, group_key, raft_time},
 };
 
@@ -582,13 +581,9 @@ impl Builder<'_> {
                 None,
             ) if !self.admission.admit_queue() => self.refuse(&name),
             (Action::Open(settings), _) => Step::Open(name, settings),
-            (Action::Push { mut job, content, options, extras, .. }, queue) => {
-                let extras = extras.map(|extras| *extras).unwrap_or_default();
-                if let Some(at) = extras.at {
-                    job.delay = at.saturating_sub(self.conditions.wall);
-                }
-
-                self.push(name, queue, job, options, extras, content)
+            (Action::Push { job, content, options, extras, .. }, queue) => {
+                let push = Push::from_action(job, options, extras, self.conditions.wall);
+                self.push(name, queue, push, content)
             }
             (Action::Publish { event, content, .. }, _) => self.publish(name, event, content),
             (Action::Subscribe { pattern, may_miss }, _) => self.subscribe(name, pattern, may_miss),
@@ -670,51 +665,47 @@ impl Builder<'_> {
         &mut self,
         name: Namespace,
         queue: Option<QueueNumber>,
-        job: NewJob,
-        mut options: PushOptions,
-        extras: PushExtras,
+        mut push: Push,
         content: Bytes,
     ) -> Step {
-        let role = extras.role.as_ref();
-
         // The closure tells whether the lent job that has the same unique key is only held, and so can be replaced.
-        let decision = self.admission.admit_push(&name, queue, &job, &options, role, |holder| {
+        let decision = self.admission.admit_push(&name, queue, &push, |holder| {
             let lending = queue.and_then(|queue| self.agenda.queues.get(&queue));
             lending.is_some_and(|lending| !lending.loans.is_running(holder))
         });
         if decision != Decision::Accept {
-            self.abandon_parts(&job);
+            self.abandon_parts(&push.job);
             if decision == Decision::Refuse {
                 return Step::Answer(Outcome::Full);
             }
 
             // Without a payload, the push either finds its duplicate or adds no job. `refusals` explains the second case.
-            let job = NewJob { upload: None, ..job };
-            return push_step(name, job, options, extras, NO_PAYLOAD, false, None);
+            push.job.upload = None;
+            return push
+                .into_step(name, Placement { payload: NO_PAYLOAD, lend: false, held: None });
         }
 
         // A cancelled job is gone for users, so its key must not turn the push into a duplicate.
         if let Some(queue) = queue
-            && let Some(key) = job.unique.as_deref()
+            && let Some(key) = push.job.unique.as_deref()
         {
-            options.replaces |= self.claim_cancelled_key(queue, key);
+            push.options.replaces |= self.claim_cancelled_key(queue, key);
         }
 
-        self.keys
-            .on_accepted(&name, &job, &options, &extras, || !self.admission.has_id(queue, &job));
+        self.keys.on_accepted(&name, &push, || !self.admission.has_id(queue, &push.job));
 
         let lend = match queue {
-            Some(queue) => self.try_lend_at_push(queue, &job, &options, &extras),
+            Some(queue) => self.try_lend_at_push(queue, &push),
             None => false,
         };
         let payload = self.add_payload(content);
 
         // The state does not know which lent jobs are only held. So the step names the held job that it may replace.
-        let held = match (queue, job.unique.as_deref()) {
-            (Some(queue), Some(key)) if options.replaces => self.suspend_if_held(queue, key),
+        let held = match (queue, push.job.unique.as_deref()) {
+            (Some(queue), Some(key)) if push.options.replaces => self.suspend_if_held(queue, key),
             _ => None,
         };
-        push_step(name, job, options, extras, payload, lend, held)
+        push.into_step(name, Placement { payload, lend, held })
     }
 
     /// Resolves a publish: finds its queues, and decides for each as for a push.
@@ -731,11 +722,10 @@ impl Builder<'_> {
             return Step::Answer(Outcome::UNROUTED);
         }
 
-        let job = NewJob::from(&event);
+        let push = Push::from(&event);
         for (&queue, subscriber) in &mut subscribers {
             if subscriber.has_room {
-                subscriber.lend =
-                    self.try_lend_at_push(queue, &job, &event.options, &PushExtras::default());
+                subscriber.lend = self.try_lend_at_push(queue, &push);
             }
         }
 
@@ -743,7 +733,7 @@ impl Builder<'_> {
         let is_blocked = subscribers.iter().any(|(queue, subscriber)| {
             !subscriber.has_room
                 && !subscriber.may_miss
-                && !self.admission.may_be_known(Some(*queue), &job)
+                && !self.admission.may_be_known(Some(*queue), &push.job)
         });
         let payload = if !is_blocked && subscribers.values().any(|subscriber| subscriber.has_room) {
             self.add_payload(content)
@@ -927,15 +917,11 @@ impl Builder<'_> {
     }
 
     /// Counts a new job against its group and the quota of its queue. Returns whether it is lent in the entry of its push.
-    fn try_lend_at_push(
-        &mut self,
-        queue: QueueNumber,
-        job: &NewJob,
-        options: &PushOptions,
-        extras: &PushExtras,
-    ) -> bool {
+    fn try_lend_at_push(&mut self, queue: QueueNumber, push: &Push) -> bool {
+        let Push { job, options, retries, role, .. } = push;
+
         let is_allowed_by_group = self.enter_group(queue, options.group.as_deref());
-        let is_follow_up = matches!(extras.role, Some(Role::FollowUp(_)));
+        let is_follow_up = matches!(role, Some(Role::FollowUp(_)));
         let is_ready = job.delay == 0 && job.past.is_none() && !is_follow_up;
         if !is_allowed_by_group || !is_ready {
             return false;
@@ -953,7 +939,7 @@ impl Builder<'_> {
         let is_last_attempt = self
             .state
             .queue(queue)
-            .is_none_or(|queue| queue.settings.retry_policy(&extras.retries).attempts == 1);
+            .is_none_or(|queue| queue.settings.retry_policy(retries).attempts == 1);
         lending.take_quota(quota, options.priority, is_last_attempt)
     }
 
@@ -1172,33 +1158,6 @@ impl Builder<'_> {
     fn suspend(&mut self, queue: QueueNumber) {
         self.agenda.queues.entry(queue).or_default().is_suspended = true;
         self.proposal.suspended.push(queue);
-    }
-}
-
-/// Returns the step of the earliest format that can express a push. [`Step::PushWith`] explains the parameters.
-fn push_step(
-    queue: Namespace,
-    job: NewJob,
-    options: PushOptions,
-    extras: PushExtras,
-    payload: u32,
-    lend: bool,
-    held: Option<JobNumber>,
-) -> Step {
-    let retries = if extras.retries == Retries::NONE {
-        None
-    } else {
-        Some(Box::new(extras.retries))
-    };
-
-    if let Some(role) = extras.role.map(Box::new) {
-        Step::PushWithRole { queue, job, options, retries, role, payload, lend, held }
-    } else if let Some(retries) = retries {
-        Step::PushWithRetries { queue, job, options, retries, payload, lend, held }
-    } else if options != PushOptions::default() {
-        Step::PushWith { queue, job, options, payload, lend, held }
-    } else {
-        Step::Push { queue, job, payload, lend }
     }
 }
 

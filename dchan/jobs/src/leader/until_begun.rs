@@ -9,8 +9,8 @@ use dchan_core::{JobId, Namespace};
 
 use super::agenda::Agenda;
 use crate::{
-    entry::{NewJob, PushOptions},
-    protocol::{Action, Command, PushExtras},
+    protocol::{Action, Command},
+    push::Push,
     state::{Options, Phase, State},
 };
 
@@ -64,16 +64,16 @@ impl KeysInEntry {
     pub(super) fn on_accepted(
         &mut self,
         queue: &Namespace,
-        job: &NewJob,
-        options: &PushOptions,
-        extras: &PushExtras,
+        push: &Push,
         has_free_id: impl FnOnce() -> bool,
     ) {
+        let Push { job, options, .. } = push;
+
         if let Some(key) = &job.unique {
             let is_doubtful = options.expires_in.is_some() || job.past.is_some();
-            let can_stand_for_others = extras.until_begun
+            let can_stand_for_others = push.until_begun
                 && options.replaces
-                && extras.role.is_none()
+                && push.role.is_none()
                 && job.upload.is_none()
                 && has_free_id()
                 && !self.ids.contains(&job.id);

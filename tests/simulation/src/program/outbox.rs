@@ -5,9 +5,10 @@
 use std::time::Duration;
 
 use dchan::{
-    JobId, JobState, QueueError, ReplicatedQueue, core::StoredMessage, internal::queue_client,
+    Headers, JobId, JobState, QueueError, ReplicatedQueue, core::StoredMessage,
+    internal::queue_client,
 };
-use dchan_jobs::internal::{ClientError, Destination, Fate, Item, ItemOptions, OrderedPusher};
+use dchan_jobs::internal::{ClientError, Destination, Fate, Item, OrderedPusher, Push, millis};
 use futures::future::try_join_all;
 use tokio::time::sleep;
 
@@ -94,12 +95,14 @@ impl<'a> Relay<'a> {
     }
 
     fn item(&self, row: usize) -> Item {
-        let unique = if has_key(row) { Some("key".into()) } else { None };
-        let options = ItemOptions { remember: KEEP_OUTCOMES, unique, ..ItemOptions::default() };
+        let mut push = Push::new(JobId(row as u128));
+        push.job.remember = millis(KEEP_OUTCOMES);
+        push.job.unique = has_key(row).then(|| "key".into());
+
         let message = StoredMessage::new(&row).expect("a number can be encoded");
         let destination = Destination::Queue(self.queue.name().clone());
         self.pusher
-            .item(destination, JobId(row as u128), &message, options)
+            .item(destination, push, &Headers::default(), &message)
             .expect("the row is valid")
     }
 

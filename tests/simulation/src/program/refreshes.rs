@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use dchan::{
-    Job, JobId, PushOutcome, ReplicatedQueue, core::StoredMessage, internal::queue_client,
+    Headers, Job, JobId, PushOutcome, ReplicatedQueue, core::StoredMessage, internal::queue_client,
 };
-use dchan_jobs::internal::{Destination, Fate, ItemOptions, OrderedPusher};
+use dchan_jobs::internal::{Destination, Fate, OrderedPusher, Push, millis};
 use futures::future::join_all;
 use tokio::time::sleep;
 
@@ -91,15 +91,14 @@ async fn relay(app: &App, queue: &ReplicatedQueue<u8>, pages: &[u8]) -> Option<V
     let mut pusher = OrderedPusher::new(queue_client(&app.node));
     let mut items = Vec::new();
     for page in pages {
-        let options = ItemOptions {
-            remember: KEEP_OUTCOMES,
-            unique: Some(page.to_string().into()),
-            until_begun: true,
-            ..ItemOptions::default()
-        };
-        let id = JobId(app.world.history.next_number().into());
+        let mut push = Push::new(JobId(app.world.history.next_number().into()));
+        push.job.remember = millis(KEEP_OUTCOMES);
+        push.job.unique = Some(page.to_string().into());
+        push.until_begun = true;
+
+        let destination = Destination::Queue(queue.name().clone());
         let message = StoredMessage::new(page).expect("a number can be encoded");
-        let item = pusher.item(Destination::Queue(queue.name().clone()), id, &message, options);
+        let item = pusher.item(destination, push, &Headers::default(), &message);
         items.push(item.expect("the row is valid"));
     }
 

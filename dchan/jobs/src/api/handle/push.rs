@@ -17,11 +17,11 @@ use serde::Serialize;
 
 use crate::{
     Priority, PushError, PushOutcome, ReplicatedQueue,
-    base::wall_clock::delay_until,
     client::ClientError,
-    entry::{NewJob, Outcome, PushOptions, Role, millis},
+    entry::{Outcome, Role, millis},
     options::warnings,
-    protocol::{FOLLOW_UP_OPTIONS, PushExtras},
+    protocol::FOLLOW_UP_OPTIONS,
+    push::Push,
 };
 
 /// The id of a follow-up is the child of its batch with this label, so a repeated push can name it even after it is gone.
@@ -32,10 +32,7 @@ const FOLLOW_UP_LABEL: &str = "dchan.follow-up";
 pub struct ReplicatedPush<T> {
     queue: ReplicatedQueue<T>,
     job: T,
-    metadata: NewJob,
-    options: PushOptions,
-    /// `None` unless one of these options is set, because founders of release 0.4 refuse them.
-    extras: Option<Box<PushExtras>>,
+    push: Push,
     headers: Headers,
     /// Whether the caller has replaced the random id.
     has_own_id: bool,
@@ -48,9 +45,7 @@ impl<T> ReplicatedPush<T> {
         Self {
             queue,
             job,
-            metadata: NewJob::new(JobId(environment::unique_id())),
-            options: PushOptions::default(),
-            extras: None,
+            push: Push::new(JobId(environment::unique_id())),
             headers: Headers::default(),
             has_own_id: false,
             after_batch: None,
@@ -64,12 +59,7 @@ impl<T> ReplicatedPush<T> {
     /// clock only measures the time during which all of them were down.
     #[doc(alias = "delay")]
     pub fn after(mut self, delay: Duration) -> Self {
-        self.metadata.delay = millis(delay);
-
-        // A time from an earlier call of `at` would override the delay.
-        if let Some(extras) = &mut self.extras {
-            extras.at = None;
-        }
+        self.push.set_delay(delay);
         self
     }
 
@@ -78,21 +68,19 @@ impl<T> ReplicatedPush<T> {
     /// The leader converts it to a delay once, by its wall clock. In a test cluster, that is the cluster's clock.
     #[doc(alias = "scheduled_at")]
     pub fn at(mut self, time: SystemTime) -> Self {
-        // Only warnings depend on this estimate.
-        self.metadata.delay = millis(delay_until(time));
-        self.extras.get_or_insert_default().set_at(time);
+        self.push.set_time(time);
         self
     }
 
     /// Sets the maximum number of attempts for this job, in place of [the queue's](crate::OpenJobs::attempts).
     pub fn attempts(mut self, attempts: u32) -> Self {
-        self.extras.get_or_insert_default().retries.attempts = Some(attempts);
+        self.push.retries.attempts = Some(attempts);
         self
     }
 
     /// Sets the backoff for this job, in place of [the queue's](crate::OpenJobs::retry_after).
     pub fn retry_after(mut self, delays: RangeInclusive<Duration>) -> Self {
-        self.extras.get_or_insert_default().retries.backoff = Some(delays.into_inner());
+        self.push.retries.backoff = Some(delays.into_inner());
         self
     }
 
@@ -103,7 +91,7 @@ impl<T> ReplicatedPush<T> {
     /// [`until_begun`](Self::until_begun).
     #[doc(alias = "deduplicate")]
     pub fn unique(mut self, key: impl Into<String>) -> Self {
-        self.metadata.unique = Some(key.into().into());
+        self.push.job.unique = Some(key.into().into());
         self
     }
 
@@ -113,7 +101,7 @@ impl<T> ReplicatedPush<T> {
     /// [`after`](Self::after), this debounces: the job runs once the pushes have stopped for that long.
     #[doc(alias = "debounce")]
     pub fn replace(mut self) -> Self {
-        self.options.replaces = true;
+        self.push.options.replaces = true;
         self
     }
 
@@ -129,7 +117,7 @@ impl<T> ReplicatedPush<T> {
     /// The push fails with [`PushError::Refused`] without a key, together with `replace`, or if the leader runs a release
     /// before 0.7.
     pub fn until_begun(mut self) -> Self {
-        self.extras.get_or_insert_default().until_begun = true;
+        self.push.until_begun = true;
         self
     }
 
@@ -151,7 +139,7 @@ impl<T> ReplicatedPush<T> {
 
     /// Sets the priority of the job, for all its attempts. The default is [`Priority::Normal`].
     pub fn priority(mut self, priority: Priority) -> Self {
-        self.options.priority = priority;
+        self.push.options.priority = priority;
         self
     }
 
@@ -162,7 +150,7 @@ impl<T> ReplicatedPush<T> {
     /// [`at_once_per_group`](crate::OpenJobs::at_once_per_group).
     #[doc(alias = "fairness")]
     pub fn group(mut self, name: impl Into<String>) -> Self {
-        self.options.group = Some(name.into().into());
+        self.push.options.group = Some(name.into().into());
         self
     }
 
@@ -170,7 +158,7 @@ impl<T> ReplicatedPush<T> {
     /// state is then [`Expired`](crate::JobStatus::Expired). An attempt that has begun is not stopped.
     #[doc(alias = "ttl")]
     pub fn expires_after(mut self, time: Duration) -> Self {
-        self.options.expires_in = Some(millis(time));
+        self.push.options.expires_in = Some(millis(time));
         self
     }
 
@@ -181,7 +169,7 @@ impl<T> ReplicatedPush<T> {
     /// [cancelled](ReplicatedQueue::cancel) and its worker is still stopping it, the push waits for up to 10 s, and then
     /// fails with [`PushError::Disk`]. A job above 256 KiB fails at once.
     pub fn id(mut self, id: JobId) -> Self {
-        self.metadata.id = id;
+        self.push.job.id = id;
         self.has_own_id = true;
         self
     }
@@ -192,7 +180,7 @@ impl<T> ReplicatedPush<T> {
     /// Each remembered id takes about 180 bytes of memory on each founder.
     #[doc(alias = "idempotency")]
     pub fn remember(mut self, time: Duration) -> Self {
-        self.metadata.remember = millis(time);
+        self.push.job.remember = millis(time);
         self
     }
 
@@ -207,7 +195,7 @@ impl<T> ReplicatedPush<T> {
     /// Members can be added until the batch ends, also after it is closed. After the end, the push fails with
     /// [`PushError::Refused`]. A push that is [`Known`](PushOutcome::Known) joins nothing, and is not refused.
     pub fn batch(mut self, batch: JobId) -> Self {
-        self.extras.get_or_insert_default().role = Some(Role::Member(batch));
+        self.push.role = Some(Role::Member(batch));
         self
     }
 
@@ -229,13 +217,11 @@ impl<T> ReplicatedPush<T> {
 pub(super) fn begin<T: Serialize + 'static>(
     queue: &ReplicatedQueue<T>,
     job: T,
-    metadata: NewJob,
-    options: PushOptions,
-    extras: Option<Box<PushExtras>>,
+    push: Push,
     mut headers: Headers,
     waits_for_room: bool,
 ) -> impl Future<Output = Result<PushOutcome, PushError<T>>> {
-    let id = metadata.id;
+    let id = push.job.id;
     let message = match StoredMessage::new(&job) {
         Ok(message) => message,
         Err(error) => {
@@ -245,15 +231,7 @@ pub(super) fn begin<T: Serialize + 'static>(
 
     let name = queue.name();
     let span = begin_pushing(name, id, &mut headers);
-    let pushing = queue.client().push_with(
-        name,
-        metadata,
-        options,
-        extras,
-        &headers,
-        message,
-        waits_for_room,
-    );
+    let pushing = queue.client().push_with(name, push, &headers, message, waits_for_room);
 
     // The future keeps the job only to give it back with an error.
     Either::Right(pushing.map(move |pushed| {
@@ -276,36 +254,25 @@ impl<T: Serialize + Send + 'static> IntoFuture for ReplicatedPush<T> {
     type IntoFuture = Pin<Box<dyn Future<Output = Self::Output> + Send>>;
 
     fn into_future(self) -> Self::IntoFuture {
-        let Self {
-            queue,
-            job,
-            mut metadata,
-            options,
-            mut extras,
-            headers,
-            has_own_id,
-            after_batch,
-            waits_for_room,
-        } = self;
+        let Self { queue, job, mut push, headers, has_own_id, after_batch, waits_for_room } = self;
         Box::pin(async move {
-            if metadata.remember > 0 && !has_own_id {
+            if push.job.remember > 0 && !has_own_id {
                 queue.client().warn(queue.name(), warnings::REMEMBERS_RANDOM_ID);
             }
             headers.check().map_err(PushError::Headers)?;
 
             if let Some(batch) = after_batch {
-                let role = &mut extras.get_or_insert_default().role;
-                if has_own_id || role.is_some() {
+                if has_own_id || push.role.is_some() {
                     return Err(PushError::Refused { job, reason: FOLLOW_UP_OPTIONS.into() });
                 }
-                *role = Some(Role::FollowUp(batch));
+                push.role = Some(Role::FollowUp(batch));
 
                 // The batch remembers its follow-up. A remembered id would keep a removed one from being replaced.
-                metadata.id = batch.child(FOLLOW_UP_LABEL);
-                metadata.remember = 0;
+                push.job.id = batch.child(FOLLOW_UP_LABEL);
+                push.job.remember = 0;
             }
 
-            begin(&queue, job, metadata, options, extras, headers, waits_for_room).await
+            begin(&queue, job, push, headers, waits_for_room).await
         })
     }
 }
@@ -313,7 +280,7 @@ impl<T: Serialize + Send + 'static> IntoFuture for ReplicatedPush<T> {
 impl<T> fmt::Debug for ReplicatedPush<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("ReplicatedPush")
-            .field("id", &self.metadata.id)
+            .field("id", &self.push.job.id)
             .finish_non_exhaustive()
     }
 }

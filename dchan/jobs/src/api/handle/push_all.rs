@@ -25,11 +25,11 @@ use tracing::warn;
 use super::push;
 use crate::{
     Priority, PushError, PushOutcome, ReplicatedQueue,
-    base::wall_clock::delay_until,
     client::list::{SKIPPED, as_list},
-    entry::{NewJob, PushOptions, Role, millis},
+    entry::{Role, millis},
     options::warnings,
-    protocol::{MAX_BUNDLE_COMMANDS, MAX_BUNDLES_IN_FLIGHT, PushExtras},
+    protocol::{MAX_BUNDLE_COMMANDS, MAX_BUNDLES_IN_FLIGHT},
+    push::Push,
     targets,
 };
 
@@ -45,12 +45,10 @@ const CHUNK_LEN: usize = 16;
 pub struct PushAll<T> {
     queue: ReplicatedQueue<T>,
     jobs: VecDeque<T>,
-    delay: Duration,
-    options: PushOptions,
-    extras: Option<Box<PushExtras>>,
+    /// The push of each job, except for its id.
+    push: Push,
     /// The id from which those of the jobs are derived.
     base: Option<JobId>,
-    remember: Duration,
     waits_for_room: bool,
 }
 
@@ -67,16 +65,7 @@ pub struct PushAllError<T> {
 
 impl<T> PushAll<T> {
     pub(crate) fn new(queue: ReplicatedQueue<T>, jobs: VecDeque<T>) -> Self {
-        Self {
-            queue,
-            jobs,
-            delay: Duration::ZERO,
-            options: PushOptions::default(),
-            extras: None,
-            base: None,
-            remember: Duration::ZERO,
-            waits_for_room: false,
-        }
+        Self { queue, jobs, push: Push::new(JobId(0)), base: None, waits_for_room: false }
     }
 
     /// Gives the job at position n, from 0, the id `base.child("n")`, with n in decimal.
@@ -92,7 +81,7 @@ impl<T> PushAll<T> {
 
     /// Has the queue [remember](crate::ReplicatedPush::remember) each of the [`ids`](Self::ids) after its job is over.
     pub fn remember(mut self, time: Duration) -> Self {
-        self.remember = time;
+        self.push.job.remember = millis(time);
         self
     }
 
@@ -105,61 +94,56 @@ impl<T> PushAll<T> {
 
     /// Makes the jobs members of a [batch](crate::ReplicatedPush::batch).
     pub fn batch(mut self, batch: JobId) -> Self {
-        self.extras.get_or_insert_default().role = Some(Role::Member(batch));
+        self.push.role = Some(Role::Member(batch));
         self
     }
 
     /// [Delays](crate::ReplicatedPush::after) the jobs.
     pub fn after(mut self, delay: Duration) -> Self {
-        // A time from an earlier call of `at` would override the delay.
-        if let Some(extras) = &mut self.extras {
-            extras.at = None;
-        }
-
-        Self { delay, ..self }
+        self.push.set_delay(delay);
+        self
     }
 
     /// Delays the jobs [until this time](crate::ReplicatedPush::at).
     pub fn at(mut self, time: SystemTime) -> Self {
-        self.delay = delay_until(time);
-        self.extras.get_or_insert_default().set_at(time);
+        self.push.set_time(time);
         self
     }
 
     /// Sets the [attempts](crate::ReplicatedPush::attempts) of each job.
     pub fn attempts(mut self, attempts: u32) -> Self {
-        self.extras.get_or_insert_default().retries.attempts = Some(attempts);
+        self.push.retries.attempts = Some(attempts);
         self
     }
 
     /// Sets the [backoff](crate::ReplicatedPush::retry_after) of each job.
     pub fn retry_after(mut self, delays: RangeInclusive<Duration>) -> Self {
-        self.extras.get_or_insert_default().retries.backoff = Some(delays.into_inner());
+        self.push.retries.backoff = Some(delays.into_inner());
         self
     }
 
     /// Sets the [priority](crate::ReplicatedPush::priority) of the jobs.
     pub fn priority(mut self, priority: Priority) -> Self {
-        self.options.priority = priority;
+        self.push.options.priority = priority;
         self
     }
 
     /// Puts the jobs into a [group](crate::ReplicatedPush::group).
     pub fn group(mut self, name: impl Into<String>) -> Self {
-        self.options.group = Some(name.into().into());
+        self.push.options.group = Some(name.into().into());
         self
     }
 
     /// Lets the jobs [expire](crate::ReplicatedPush::expires_after).
     pub fn expires_after(mut self, time: Duration) -> Self {
-        self.options.expires_in = Some(millis(time));
+        self.push.options.expires_in = Some(millis(time));
         self
     }
 }
 
 impl<T: Serialize + Send + 'static> PushAll<T> {
     async fn run(mut self) -> Result<Vec<JobId>, PushAllError<T>> {
-        if !self.remember.is_zero() && self.base.is_none() {
+        if self.push.job.remember > 0 && self.base.is_none() {
             self.queue.client().warn(self.queue.name(), warnings::REMEMBERS_RANDOM_ID);
         }
 
@@ -179,21 +163,11 @@ impl<T: Serialize + Send + 'static> PushAll<T> {
                 while chunk.len() < CHUNK_LEN
                     && let Some(job) = self.jobs.pop_front()
                 {
-                    let metadata = self.metadata_at(position);
+                    let push = self.push_at(position);
                     position += 1;
 
-                    let options = self.options.clone();
-                    let extras = self.extras.clone();
-                    let pushing = push::begin(
-                        &self.queue,
-                        job,
-                        metadata,
-                        options,
-                        extras,
-                        Headers::default(),
-                        // Whether the jobs wait for room is up to their list.
-                        false,
-                    );
+                    // Whether the jobs wait for room is up to their list.
+                    let pushing = push::begin(&self.queue, job, push, Headers::default(), false);
                     chunk.push(maybe_done(pushing));
                 }
                 in_flight.push_back(join(chunk));
@@ -230,12 +204,13 @@ impl<T: Serialize + Send + 'static> PushAll<T> {
         result
     }
 
-    fn metadata_at(&self, position: usize) -> NewJob {
-        let id = match self.base {
+    fn push_at(&self, position: usize) -> Push {
+        let mut push = self.push.clone();
+        push.job.id = match self.base {
             Some(base) => base.child(&position.to_string()),
             None => JobId(environment::unique_id()),
         };
-        NewJob { delay: millis(self.delay), remember: millis(self.remember), ..NewJob::new(id) }
+        push
     }
 }
 

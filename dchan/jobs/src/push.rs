@@ -1,0 +1,130 @@
+//! All that a push says about its job, and its forms on the wire and in the log.
+//!
+//! The API builds a [`Push`], and the leader decides on one. Requests and entries spread the same options over several
+//! types and variants, because each release must fail on what it does not know, and decode the rest. This module converts
+//! between them, so a new option needs a field here and a place in [`Push::into_action`] and [`Push::into_step`].
+
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use bytes::Bytes;
+use dchan_core::{JobId, Namespace};
+
+use crate::{
+    base::wall_clock::delay_until,
+    entry::{Event, JobNumber, Millis, NewJob, PushOptions, Role, Step, millis},
+    options::retry::Retries,
+    protocol::{Action, PushExtras},
+};
+
+/// A push without its queue and its content.
+#[derive(Clone)]
+pub struct Push {
+    pub job: NewJob,
+    pub options: PushOptions,
+    pub retries: Retries,
+    /// The unique key holds only until its job begins.
+    pub until_begun: bool,
+    pub(crate) role: Option<Role>,
+    /// When the job is due, in milliseconds since 1970. The leader replaces the job's delay with it.
+    at: Option<Millis>,
+}
+
+/// What the leader has decided for a push. [`Step::PushWith`] explains the fields.
+pub(crate) struct Placement {
+    pub(crate) payload: u32,
+    pub(crate) lend: bool,
+    pub(crate) held: Option<JobNumber>,
+}
+
+impl Push {
+    /// Returns the push of a job that is ready at once, and has no options.
+    pub fn new(id: JobId) -> Self {
+        Self::from(NewJob::new(id))
+    }
+
+    /// Delays the job, in place of an earlier delay or time.
+    pub fn set_delay(&mut self, delay: Duration) {
+        self.job.delay = millis(delay);
+        self.at = None;
+    }
+
+    /// Sets when the job is due. A time before 1970 counts as the start of that year.
+    pub(crate) fn set_time(&mut self, time: SystemTime) {
+        // Only warnings depend on this estimate.
+        self.job.delay = millis(delay_until(time));
+        self.at = Some(time.duration_since(UNIX_EPOCH).map_or(0, millis));
+    }
+
+    /// Returns the action for the leader. `size` is that of the whole message, with its schema.
+    pub(crate) fn into_action(self, size: u64, content: Bytes) -> Action {
+        let Self { job, options, retries, until_begun, role, at } = self;
+
+        // Founders of release 0.4 refuse extras, so a push that can do without them has none.
+        let extras = PushExtras { retries, at, role, until_begun };
+        let extras = (extras != PushExtras::default()).then(|| Box::new(extras));
+        Action::Push { job, size, content, options, extras }
+    }
+
+    /// Returns the push that an [`Action::Push`] with these fields stands for. `wall` is the leader's time, in
+    /// milliseconds since 1970.
+    pub(crate) fn from_action(
+        mut job: NewJob,
+        options: PushOptions,
+        extras: Option<Box<PushExtras>>,
+        wall: Millis,
+    ) -> Self {
+        let PushExtras { retries, at, role, until_begun } =
+            extras.map(|extras| *extras).unwrap_or_default();
+        if let Some(at) = at {
+            job.delay = at.saturating_sub(wall);
+        }
+        Self { job, options, retries, until_begun, role, at }
+    }
+
+    /// Returns the step of the earliest format that can express the push.
+    pub(crate) fn into_step(self, queue: Namespace, placement: Placement) -> Step {
+        // The leader has turned the two others into a delay and a replacement.
+        let Self { job, options, retries, role, at: _, until_begun: _ } = self;
+        let Placement { payload, lend, held } = placement;
+        let retries = (retries != Retries::NONE).then(|| Box::new(retries));
+
+        if let Some(role) = role.map(Box::new) {
+            Step::PushWithRole { queue, job, options, retries, role, payload, lend, held }
+        } else if let Some(retries) = retries {
+            Step::PushWithRetries { queue, job, options, retries, payload, lend, held }
+        } else if options != PushOptions::default() {
+            Step::PushWith { queue, job, options, payload, lend, held }
+        } else {
+            Step::Push { queue, job, payload, lend }
+        }
+    }
+
+    /// Returns the event of a topic whose jobs have these options. Their id is `id.child(topic)`.
+    pub(crate) fn into_event(self, topic: &Namespace) -> Result<Event, String> {
+        if self.job.unique.is_some() || self.until_begun || self.retries != Retries::NONE {
+            return Err("an event takes neither a unique key nor attempts".into());
+        }
+
+        let NewJob { id, delay, remember, .. } = self.job;
+        Ok(Event { id: id.child(topic.as_str()), delay, remember, options: self.options })
+    }
+}
+
+impl From<NewJob> for Push {
+    fn from(job: NewJob) -> Self {
+        Self {
+            job,
+            options: PushOptions::default(),
+            retries: Retries::NONE,
+            until_begun: false,
+            role: None,
+            at: None,
+        }
+    }
+}
+
+impl From<&Event> for Push {
+    fn from(event: &Event) -> Self {
+        Self { options: event.options.clone(), ..Self::from(NewJob::from(event)) }
+    }
+}
