@@ -60,13 +60,17 @@ impl Node {
 /// A node without a vote has none.
 ///
 /// Followers need no connection to each other until their leader is gone, so this dials them.
-pub async fn indirect_founders(node: &Node) -> Vec<Addr> {
-    // A custom membership may have no founders.
-    let founders = node.founders().await.unwrap_or_default();
+pub async fn indirect_founders(node: &Node) -> Result<Vec<Addr>, MembershipError> {
+    let founders = match node.founders().await {
+        // A custom membership may have none.
+        Err(MembershipError::NoFounders) => Vec::new(),
+        founders => founders?,
+    };
+
     // A founder that has lost its disk has a new id, and is about to get the vote of its address.
     let is_me = |founder: &Founder| founder.id == node.id() || founder.addr == *node.addr();
     if !founders.iter().any(is_me) {
-        return Vec::new();
+        return Ok(Vec::new());
     }
 
     let inner = node.inner();
@@ -83,5 +87,5 @@ pub async fn indirect_founders(node: &Node) -> Vec<Addr> {
             (!is_direct).then_some(founder.addr)
         });
     }
-    join_all(checks).await.into_iter().flatten().collect()
+    Ok(join_all(checks).await.into_iter().flatten().collect())
 }

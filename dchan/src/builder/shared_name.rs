@@ -17,7 +17,7 @@ use dchan_core::{
     internal::{Answerer, environment, probe_name, resolve},
 };
 use futures::future::join_all;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, error::Elapsed, sleep, timeout_at};
 use tracing::{error, warn};
 
 use super::{Builder, addrs::CheckedAddrs, own_addr::is_local};
@@ -87,8 +87,13 @@ impl OwnName {
     ///
     /// The node must accept connections meanwhile. Of two that start at once, at least one then finds the other.
     pub(super) async fn check(self: Arc<Self>, me: NodeId) -> Result<(), MembershipError> {
+        let Ok(surveyed) = self.survey().await else {
+            warn!(name = %self.name, "DNS has not answered in time, so it is not known yet whether other founders share this name");
+            return Ok(());
+        };
+
         let mut doubtful = Vec::new();
-        for Elsewhere { at, answerer } in self.survey().await {
+        for Elsewhere { at, answerer } in surveyed {
             let Some(answerer) = answerer else {
                 doubtful.push(at);
                 continue;
@@ -168,8 +173,11 @@ impl OwnName {
     async fn second_clusters(&self, node: &Node) -> Vec<SocketAddr> {
         let own_cluster = node.view().borrow().cluster;
 
+        // After a timeout, the next survey asks again.
+        let surveyed = self.survey().await.unwrap_or_default();
+
         let mut found = Vec::new();
-        for Elsewhere { at, answerer } in self.survey().await {
+        for Elsewhere { at, answerer } in surveyed {
             if let Some(answerer) = answerer
                 && self.is_namesake(&answerer)
                 && answerer.cluster.is_some()
@@ -181,20 +189,20 @@ impl OwnName {
         found
     }
 
-    /// Probes the addresses of the name that are not this machine's.
-    async fn survey(&self) -> Vec<Elsewhere> {
+    /// Probes the addresses of the name that are not this machine's. Fails if DNS takes too long.
+    async fn survey(&self) -> Result<Vec<Elsewhere>, Elapsed> {
         let deadline = Instant::now() + SURVEY_TIMEOUT;
 
         // A name that does not resolve yet leads to no other node either. Those who dial it report the error.
-        let Ok(Ok(mut addresses)) = timeout_at(deadline, resolve(&self.name)).await else {
-            return Vec::new();
+        let Ok(mut addresses) = timeout_at(deadline, resolve(&self.name)).await? else {
+            return Ok(Vec::new());
         };
         addresses.retain(|at| !is_local(*at));
         addresses.sort();
         addresses.dedup();
         addresses.truncate(MAX_ADDRESSES);
 
-        join_all(addresses.into_iter().map(|at| self.probe(at, deadline))).await
+        Ok(join_all(addresses.into_iter().map(|at| self.probe(at, deadline))).await)
     }
 
     async fn probe(&self, at: SocketAddr, deadline: Instant) -> Elsewhere {

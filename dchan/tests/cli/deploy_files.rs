@@ -1,6 +1,6 @@
 //! What the files for deploying promise, and their validators do not check.
 
-use crate::cli::process::Cluster;
+use crate::cli::process::{Cluster, is_sighup_ignored};
 
 const DOCKERFILE: &str = include_str!("../../../Dockerfile");
 const UNIT: &str = include_str!("../../../docs/deploy/dchan.service");
@@ -26,10 +26,13 @@ fn restarts_after(code: i32) -> bool {
 
 #[test]
 fn the_unit_restarts_a_founder_after_a_signal_and_not_after_a_wrong_option() {
+    if is_sighup_ignored() {
+        return dchan_test_support::not_tested("SIGHUP is ignored here");
+    }
+
     let cluster = Cluster::of::<1>();
     let mut founder = cluster.node(0).ready();
-    // SIGHUP ends it in the same way, unless the tests run under `nohup`.
-    founder.signal("-TERM");
+    founder.signal("-HUP");
     assert!(restarts_after(founder.wait().code().unwrap()));
 
     let mut wrong = cluster.spawn(cluster.program().args(["node", "--peers", "nonsense"]));

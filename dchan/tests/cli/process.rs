@@ -25,6 +25,12 @@ pub(crate) fn program(home: &Path) -> Command {
     command
 }
 
+/// Returns whether child processes ignore SIGHUP, as they do if the tests run under `nohup`.
+#[cfg(unix)]
+pub(crate) fn is_sighup_ignored() -> bool {
+    Command::new("sh").args(["-c", "kill -HUP $$"]).status().unwrap().success()
+}
+
 /// Parses the id of a process, as a script has written it.
 #[cfg(unix)]
 pub(crate) fn parse_pid(text: &str) -> rustix::process::Pid {

@@ -175,10 +175,7 @@ fn an_interrupted_sender_says_what_became_of_its_lines() {
 #[cfg(target_os = "linux")]
 #[test]
 fn a_sender_whose_terminal_closes_says_what_became_of_its_lines() {
-    let status = fs::read_to_string("/proc/self/status").unwrap();
-    let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:")).unwrap().trim();
-    if u64::from_str_radix(ignored, 16).unwrap() & 1 != 0 {
-        // The tests themselves run under `nohup`, and what they start does, too.
+    if crate::cli::process::is_sighup_ignored() {
         return dchan_test_support::not_tested("SIGHUP is ignored here");
     }
     let cluster = Cluster::start();

@@ -8,7 +8,6 @@ mod singles;
 use std::time::Duration;
 
 use dchan_core::{JobId, Namespace, Node, NodeId};
-use dchan_report::internal::NAME_TAG;
 use tokio::time::Instant;
 use tracing::info;
 
@@ -20,6 +19,7 @@ use crate::{
     protocol::{Action, Command},
     state::{Phase, State},
     targets,
+    view::tags::describe_node,
 };
 
 /// How long the line of an unfinished change waits for its next command.
@@ -259,16 +259,8 @@ fn describe(change: &QueueChange) -> Option<(&'static str, Option<String>)> {
 
 /// Returns how people know a node, as far as the view tells.
 fn name(node: &Node, of: Option<NodeId>) -> String {
-    let Some(id) = of else {
-        return "an unknown node".into();
-    };
-    let view = node.view().borrow().clone();
-    let Some(entry) = view.nodes.get(&id) else {
-        return format!("node {id}");
-    };
-
-    match entry.tags.get(NAME_TAG) {
-        Some(name) => format!("{name} ({})", entry.addr),
-        None => entry.addr.to_string(),
+    match of {
+        Some(id) => describe_node(node, id),
+        None => "an unknown node".into(),
     }
 }

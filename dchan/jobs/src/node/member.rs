@@ -117,18 +117,19 @@ impl Member {
 
     /// Follows what the founders announce of their memory, and announces what this node retains, until it closes.
     async fn watch_memory(self: Arc<Self>, smallest: watch::Sender<Option<Budget>>) {
-        let sample = || {
-            let contents = self.leader().map_or(0, |leader| leader.small_contents());
-            self.group.read(|state| retained::Sample {
-                peak: state.take_peak_memory() + contents,
-                has_large_job: state.jobs().largest_len() > JOB_WITHIN_BASE,
-            })
-        };
         tokio::select! {
             biased;
             () = budget::follow(self.node.clone(), smallest) => {}
-            () = retained::announce(&self.node, &self.budget, sample) => {}
+            () = retained::announce(&self.node, &self.budget, || self.sample_memory()) => {}
         }
+    }
+
+    fn sample_memory(&self) -> retained::Sample {
+        let contents = self.leader().map_or(0, |leader| leader.small_contents());
+        self.group.read(|state| retained::Sample {
+            peak: state.take_peak_memory() + contents,
+            has_large_job: state.jobs().largest_len() > JOB_WITHIN_BASE,
+        })
     }
 
     /// Leads in each term for which this node is elected, until it closes.

@@ -1,7 +1,8 @@
-//! What the view tells about the nodes that store queues.
+//! What the view tells about nodes: their names, and which of them store queues.
 
-use dchan_core::{Node, NodeEntry, NodeId, View};
+use dchan_core::{Node, NodeEntry, NodeId, View, internal::QueueHost};
 use dchan_raft::internal::MEMBER_TAG;
+use dchan_report::internal::NAME_TAG;
 use imbl::{OrdMap, ordmap::DiffItem};
 
 /// The tag of nodes that have a disk for queues.
@@ -44,4 +45,18 @@ fn adds_member(change: DiffItem<'_, '_, NodeId, NodeEntry>) -> bool {
 
 fn is_member(entry: &NodeEntry) -> bool {
     entry.tags.contains_key(MEMBER_TAG)
+}
+
+/// Returns how people know the node `id`. One that has left the view of `node` has no name any more.
+pub(crate) fn describe_node(node: &Node, id: NodeId) -> String {
+    let view = node.view().borrow().clone();
+    let Some(entry) = view.nodes.get(&id) else {
+        let addr = QueueHost(node).last_addr(id);
+        return addr.map_or_else(|| format!("node {id}"), |addr| addr.to_string());
+    };
+
+    match entry.tags.get(NAME_TAG) {
+        Some(name) => format!("{} ({})", name.escape_debug(), entry.addr),
+        None => entry.addr.to_string(),
+    }
 }

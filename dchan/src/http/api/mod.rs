@@ -133,7 +133,11 @@ impl Api {
         let backend = self.backend.get()?;
 
         // The founder that relays between the two may be the next one to stop.
-        if let Some(addr) = dchan_core::internal::indirect_founders(&backend.node).await.first() {
+        let indirect = match dchan_core::internal::indirect_founders(&backend.node).await {
+            Ok(indirect) => indirect,
+            Err(error) => return Some(format!("the founders are unknown: {error}")),
+        };
+        if let Some(addr) = indirect.first() {
             return Some(format!(
                 "it has no direct connection to the founder {addr}: a DNS cache may still have an old address"
             ));

@@ -4,10 +4,9 @@ use dchan_core::{
     JobId, Namespace, Node, NodeId,
     internal::{QueueHost, retry::Cause, secrets::without_quoted_value},
 };
-use dchan_report::internal::NAME_TAG;
 use tracing::{field, warn};
 
-use crate::targets;
+use crate::{targets, view::tags::describe_node};
 
 /// An attempt that has ended without success.
 pub(in crate::leader) struct EndedAttempt<'a> {
@@ -56,23 +55,9 @@ impl EndedAttempt<'_> {
             attempt,
             reason = &*without_quoted_value(reason),
             cause = cause.name(),
-            worker = worker.map(|worker| field::display(describe(node, worker))),
+            worker = worker.map(|worker| field::display(describe_node(node, worker))),
             suppressed = held.lines(),
             "{line}"
         );
-    }
-}
-
-/// Returns how people know the node of a worker. One that has left the view has no name any more.
-fn describe(node: &Node, worker: NodeId) -> String {
-    let view = node.view().borrow().clone();
-    let Some(entry) = view.nodes.get(&worker) else {
-        let addr = QueueHost(node).last_addr(worker);
-        return addr.map_or_else(|| format!("node {worker}"), |addr| addr.to_string());
-    };
-
-    match entry.tags.get(NAME_TAG) {
-        Some(name) => format!("{} ({})", name.escape_debug(), entry.addr),
-        None => entry.addr.to_string(),
     }
 }
