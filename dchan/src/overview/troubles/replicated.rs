@@ -83,7 +83,7 @@ pub(super) fn find(snapshot: &Snapshot, parts: &Parts<'_>) -> Vec<Trouble> {
 /// Returns whether a missing replica needs no problem of its own, because its node reports a fault, or is just starting or
 /// stopping. Starting does not excuse a stalled replica, or a founder that keeps restarting would never be reported.
 fn is_explained(
-    copy: &CopyRow,
+    replica: &CopyRow,
     is_stalled: bool,
     report: Option<&Report>,
     nodes: &[NodeRow],
@@ -432,7 +432,7 @@ mod tests {
         let guess = "this founder has no copy of the replicated queues: run `dchan recover`";
         let mut old = voter("old", CopyState::Missing, true);
         old.reason = "its dchan is too old".into();
-        let leader = LeaderReport { replicas: vec![old], ..LeaderReport::default() };
+        let leader = LeaderReport { copies: vec![old], ..LeaderReport::default() };
         let replicated = Replicated { leader: Some(leader), ..Replicated::default() };
         let parts = Parts { replicated: Some(&replicated), ..Parts::default() };
 
