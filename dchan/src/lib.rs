@@ -51,6 +51,7 @@
 //! | Timeouts and memory limits | [`Config`], [`raft::RaftConfig`] |
 //! | Probes, metrics and the data of `dchan top` | [`Builder::http`], [`Health`], [`Metrics`], [`overview`] |
 //! | The dashboard, inside your application | [`Node::dashboard`] |
+//! | Adding, removing or replacing a founder | [`Node::change_founders`] |
 //! | Backups of all queues | [`Node::backup`], [`Node::restore`] |
 //! | Your own network or membership | [`Transport`], [`Membership`] |
 //! | The types of other crates in this API | [`reexports`] |

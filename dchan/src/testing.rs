@@ -8,7 +8,7 @@
 //! use dchan::testing::Cluster;
 //!
 //! #[tokio::test(start_paused = true)]
-//! async fn a_lost_worker_loses_no_job() {
+//! async fn a_lost_worker_loses_no_message() {
 //!     let cluster = Cluster::start(3).await;
 //!     let mut lost = cluster.node(1).worker::<String>("orders").await.unwrap();
 //!     let orders = cluster.node(0).sender::<String>("orders").at_least_once().await.unwrap();
@@ -23,6 +23,8 @@
 //!     orders.flush().await.unwrap();
 //! }
 //! ```
+//!
+//! Durable jobs need founders, as in `Cluster::start(3).founders(1)`. [`Cluster::drain`] then runs them to their end.
 //!
 //! The page *Testing* (`docs/testing.md`) lists the available faults, explains how a paused clock
 //! affects timeouts, and describes common pitfalls.

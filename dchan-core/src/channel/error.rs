@@ -223,7 +223,8 @@ pub struct FlushError {
     pub dropped: u64,
 }
 
-/// The error returned by [`Receiver::recv`](crate::Receiver::recv) and [`Worker::recv`](crate::Worker::recv).
+/// The error returned by [`Receiver::recv`](crate::Receiver::recv), [`Worker::recv`](crate::Worker::recv) and
+/// [`Subscription::recv`](crate::subjects::Subscription::recv).
 ///
 /// More messages may follow after any error except [`NodeStopped`](Self::NodeStopped).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -234,7 +235,7 @@ pub enum RecvError {
     /// If the sender's type is incompatible with the receiver's, none of that sender's messages are delivered, and a
     /// warning in the log names the field that differs.
     ///
-    /// Only a [`Receiver`](crate::Receiver) returns this error, and only without
+    /// A subscription returns this error, and so does a [`Receiver`](crate::Receiver) without
     /// [`skip_unreadable`](crate::OpenReceiver::skip_unreadable). A [`Worker`](crate::Worker) skips the job and
     /// continues with the next.
     #[error("a message from node {from} cannot be decoded")]
@@ -253,7 +254,8 @@ pub enum RecvError {
     },
     /// Broadcasts may have been missed between the previous message and the next one.
     ///
-    /// A receiver reports this only on request: see [`OpenReceiver::report_gaps`](crate::OpenReceiver::report_gaps).
+    /// A subscription always reports this, and a receiver only on request: see
+    /// [`OpenReceiver::report_gaps`](crate::OpenReceiver::report_gaps).
     #[error("some broadcasts may have been missed")]
     Gap,
     /// No message arrived before the timeout expired: see [`Receiver::item_within`](crate::Receiver::item_within).

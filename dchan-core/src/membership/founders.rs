@@ -54,8 +54,10 @@ impl FounderChange {
         Self::new(None, Some(addr))
     }
 
-    /// Moves the vote of the founder at `old` to the node at `new`, in a single step. That node must not be a founder
-    /// yet.
+    /// Moves the vote of the founder at `old` to the node at `new`, in a single step.
+    ///
+    /// The old founder can be down. The new node must be as for [`add`](Self::add), and not be a founder yet. Afterwards,
+    /// put the new list of founders into the settings of every node, for its next start.
     pub fn replace(old: Addr, new: Addr) -> Self {
         Self::new(Some(new), Some(old))
     }

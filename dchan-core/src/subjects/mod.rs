@@ -14,7 +14,8 @@
 //!     match rooms.recv().await {
 //!         Ok(message) => println!("{}: {}", message.subject(), message.value()),
 //!         Err(RecvError::NodeStopped) => break,
-//!         Err(missed) => println!("{missed}"),
+//!         Err(RecvError::Gap) => println!("some messages may be missing"),
+//!         Err(error) => println!("{error}"),
 //!     }
 //! }
 //! # Ok(()) }
