@@ -7,7 +7,7 @@
 //! An `Ask` is a request of this node with the channel for its answer. A `Question` is a request of the peer, as the
 //! membership gets it. An *epoch* is the number of a connection, and the *outbox* is its send queue.
 
-use std::{collections::HashMap, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::{BufMut, Bytes, BytesMut};
 use tokio::sync::oneshot;
@@ -39,7 +39,7 @@ pub(crate) struct RequestTable {
     /// The number of this node's next request.
     next_id: u64,
     /// The requests that were sent and not answered, by their numbers.
-    open: HashMap<u64, oneshot::Sender<Result<Bytes, RequestError>>>,
+    open: BTreeMap<u64, oneshot::Sender<Result<Bytes, RequestError>>>,
     /// The requests that wait for a connection.
     waiting: Vec<Ask>,
     /// The parts of different requests are not interleaved, so at most one is incomplete.
@@ -116,7 +116,7 @@ impl RequestTable {
     /// them is unknown.
     pub(super) fn on_down(&mut self) {
         self.partial = None;
-        for (_, reply) in self.open.drain() {
+        for reply in std::mem::take(&mut self.open).into_values() {
             let _gone = reply.send(Err(RequestError::Broken));
         }
     }

@@ -147,11 +147,32 @@ fn pause(queue: &Queue<'_>, job: &Job<'_>, handout: &Handout) -> Verdict {
     // A worker gets jobs once it is registered, but a fault can delay the answer that its opening waits for.
     let was_opening =
         run.facts.ends[&handout.end].opened.at == began && !timeline.is_calm(way.start..began);
-    let is_in_inbox = was_opening || began <= last_inbox(queue, job, handout, way.end);
+    let is_in_inbox = was_opening
+        || has_waited_for_its_slot(queue, handout, since)
+        || began <= last_inbox(queue, job, handout, way.end);
     let is_on_its_way = job.message.offered.at <= since
         && (began <= way.end || is_held_up || is_in_inbox || !timeline.is_timed());
     require!(is_on_its_way, "{:?} begins in a queue that is paused", job.message.id);
     Ok(())
+}
+
+/// Returns whether a job has begun as soon as its slot was free again. A keyed message of the worker's own process can take
+/// the slot of a job that is on its way, which then waits in the inbox and counts as running.
+fn has_waited_for_its_slot(queue: &Queue<'_>, handout: &Handout, paused: Duration) -> bool {
+    let facts = &queue.run.facts;
+    let has_held_the_slot = |other: &Handout| {
+        other.end == handout.end
+            && other.began.at <= paused + TRANSIT
+            && other.ended.is_some_and(|ended| ended.at == handout.began.at)
+    };
+
+    queue.plan.is_keyed
+        && facts.ends[&handout.end]
+            .messages
+            .iter()
+            .filter_map(|id| facts.messages.get(id))
+            .filter(|message| message.process == handout.process && message.push.is_none())
+            .any(|message| message.handouts.iter().any(has_held_the_slot))
 }
 
 /// Returns until when a job that had reached a worker by the time `arrived` can have waited at idle workers. One that
