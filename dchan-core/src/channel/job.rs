@@ -708,7 +708,8 @@ fn error_type(nack: &NackReason) -> Option<&'static str> {
 fn truncate_reason(reason: &dyn fmt::Display) -> String {
     // With `#`, errors such as those of anyhow add their causes.
     let mut reason = format!("{reason:#}");
-    let end = (0..=Report::MAX_REASON_BYTES).rev().find(|end| reason.is_char_boundary(*end));
+    let longest = reason.len().min(Report::MAX_REASON_BYTES);
+    let end = (0..=longest).rev().find(|end| reason.is_char_boundary(*end));
     reason.truncate(end.unwrap_or_default());
     reason
 }
