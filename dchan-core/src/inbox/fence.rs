@@ -50,6 +50,8 @@ pub(crate) type CancelledJobs = BTreeSet<(JobId, u64)>;
 struct State {
     /// The highest fence that this process has seen, which is that of the present leader.
     highest: u64,
+    /// The ids and stamps of the jobs that must not begin any more, because their leader hands over.
+    recalled: BTreeSet<(JobId, u64)>,
     /// Counts the outcomes, to number them.
     next_number: u64,
     /// The outcomes of the present leader's jobs.
@@ -104,7 +106,15 @@ impl Fence {
     pub(crate) fn pass(&self, job: FencedJob) -> bool {
         self.passed.notify_one();
         let highest = self.raise(job.fence.get());
-        job.fence.get() == highest
+        job.fence.get() == highest && !self.state.lock().recalled.contains(&(job.id, job.stamp))
+    }
+
+    /// Keeps the `asked` jobs from beginning, if they have not yet. Only the jobs that are `held` in the inboxes stay marked,
+    /// which bounds the number of marks.
+    pub(crate) fn recall(&self, asked: &BTreeSet<(JobId, u64)>, mut held: BTreeSet<(JobId, u64)>) {
+        let mut state = self.state.lock();
+        held.retain(|job| asked.contains(job) || state.recalled.contains(job));
+        state.recalled = held;
     }
 
     /// Remembers the outcome of a job: done or, with `nack`, why not.

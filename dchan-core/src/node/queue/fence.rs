@@ -97,6 +97,9 @@ impl QueueHost<'_> {
     /// A job with a lower fence that is missing from the result will never begin in that process, not even at a worker
     /// that it opens later. One that was handed back, or that waits there behind the fence, is `Returned`.
     ///
+    /// A job with this very fence that still waits in an inbox is `InHand`, but goes back instead of beginning. A leader
+    /// asks for its own jobs only to hand over. The fence 0 stops no job.
+    ///
     /// Nodes up to release 0.5 leave returned jobs out. A node of release 0.3 has no fence, and compares only the ids.
     ///
     /// # Errors
@@ -271,6 +274,13 @@ impl RaiseFence {
                 here.in_hand.extend(cancelled.intersection(&asked));
             });
         } else {
+            // A job that its worker cannot decode leaves no outcome here. If that happened between a handover and the next
+            // leader's question, the job would be missing, and its last attempt would count.
+            if self.fence > 0 {
+                let held = held_jobs(&inboxes, fence).map(|(key, _)| key).collect();
+                shared.fence.recall(&asked, held);
+            }
+
             for (key, is_fenced_off) in held_jobs(&inboxes, fence) {
                 if !asked.contains(&key) {
                     continue;

@@ -87,6 +87,29 @@ async fn a_job_of_an_earlier_leader_is_reported_or_never_begins() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_job_that_waits_in_an_inbox_during_a_handover_is_not_missing_afterwards() {
+    let Cluster { a: old, b: new, c: at, .. } = Cluster::start().await;
+    let mut worker = at.worker::<u64>("jobs").await.unwrap();
+    let queue = lender(&old);
+    lend(&queue, job(1, StoredMessage::new(&"no number").unwrap()), 1).await;
+    assert_eq!(ask(&old, &at, 1).await, [(1, JobState::InHand)]);
+
+    gets_nothing(&mut worker).await;
+    assert_eq!(ask(&new, &at, 2).await, [(1, RETURNED)]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_question_without_a_fence_stops_no_job() {
+    let Cluster { a: leader, b: at, .. } = Cluster::start().await;
+    let mut worker = at.worker::<u64>("jobs").await.unwrap();
+    let queue = lender(&leader);
+    lend(&queue, number(1), 1).await;
+
+    assert_eq!(ask(&leader, &at, 0).await, [(1, JobState::InHand)]);
+    assert_eq!(next(&mut worker).await.id(), JobId(1));
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_fence_holds_for_a_first_worker_that_opens_later() {
     let Cluster { a: old, b: new, c: at, .. } = Cluster::start().await;
     assert_eq!(QueueHost(&new).fence_and_find(at.id(), 2, &[]).await.unwrap(), []);

@@ -150,7 +150,7 @@ async fn ask(
     node: NodeId,
     jobs: Vec<LoanId>,
 ) -> (NodeId, Vec<(JobId, u64, StateAtWorker)>) {
-    // The fence is this leader's own, so the question stops none of its jobs.
+    // The fence is this leader's own, so the question stops only the jobs that still wait in an inbox.
     let answer = QueueHost(&leader.node).fence_and_find(node, leader.term.fence(), &jobs).await;
     // A process that has not answered is asked again.
     let found = answer.unwrap_or_default();
