@@ -124,7 +124,9 @@ pub(super) async fn request(
     let request =
         Request::post(format!("http://{to}{path}")).header("content-type", "application/grpc");
     let (response, mut outgoing) = requests.send_request(request.body(()).unwrap(), false).unwrap();
-    outgoing.send_data(body, true).unwrap();
+
+    // A server that refuses the call by its headers may have answered, and closed the stream, by now.
+    let _is_closed = outgoing.send_data(body, true);
     response
 }
 
