@@ -50,6 +50,13 @@ pub(super) fn check(run: &Run<'_>) -> Verdict {
                 jobs.maybe_present.insert(id, None);
                 jobs.offered.insert(id, place);
             }
+            // The small queues share a reserve, which the backlogs of the others can use up
+            // (`docs/runbooks.md#make-room-for-jobs`).
+            Event::OverloadPushed(BOUNDED, id, Admitted::NoMemory)
+                if may_have_large_backlog(run, &(entry.at..entry.at)) =>
+            {
+                queues.entry(BOUNDED).or_default().on_pushed(BOUNDED, id, Admitted::No, 0)?;
+            }
             Event::OverloadPushed(queue, id, admitted) => {
                 let displaced = largest_contents(run, entry.at) / (2 * KEY_LEN);
                 queues.entry(queue).or_default().on_pushed(queue, id, admitted, displaced)?;
