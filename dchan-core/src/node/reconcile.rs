@@ -22,8 +22,8 @@ use tracing::{debug, warn};
 
 use super::Inner;
 use crate::{
-    Change, MembershipError, Namespace, NodeEntry, NodeId, ReceiverId, View, backoff::Backoff,
-    inbox::Inbox, peers::LATE_JOBS_KEPT,
+    Change, MembershipError, Namespace, NodeEntry, NodeId, ReceiverId, Version, View,
+    backoff::Backoff, inbox::Inbox, peers::LATE_JOBS_KEPT,
 };
 
 /// The receivers of one channel that a new view has added or removed.
@@ -38,6 +38,8 @@ struct ReceiverChanges {
 pub(super) struct PendingReconcile {
     scope: Mutex<ReconcileScope>,
     requested: Notify,
+    /// The new receivers whose first view has not been applied yet, each with the version of that view.
+    opened: Mutex<Vec<((Namespace, ReceiverId), Version)>>,
     /// The open receivers that the view has lost, until they are added again.
     unlisted: Mutex<BTreeSet<ReceiverId>>,
 }
@@ -132,6 +134,15 @@ impl Inner {
                 DiffItem::Update { .. } => {}
             }
         }
+
+        // The only views that had a new receiver may have been skipped.
+        self.pending_reconcile.opened.lock().retain(|(key @ (_, id), version)| {
+            let is_due = *version <= new.version;
+            if is_due && !new.receivers.contains_key(key) {
+                needs_reconcile |= self.inbox_if_open(id).is_some();
+            }
+            !is_due
+        });
 
         let mut with_new_tags = Vec::new();
         for item in applied_view.nodes.diff(&new.nodes) {
@@ -272,6 +283,16 @@ impl Inner {
     /// Requests that the tags and all receivers of this node are compared with the membership view, in the background.
     pub(super) fn request_reconcile(&self) {
         self.pending_reconcile.request(|scope| scope.all = true);
+    }
+
+    /// Requests a comparison if a receiver that was added in this version of the view is missing once that is applied.
+    pub(super) fn expect_listed(&self, key: (Namespace, ReceiverId), version: Version) {
+        let applied_view = self.applied_view.lock();
+        if applied_view.version < version {
+            self.pending_reconcile.opened.lock().push((key, version));
+        } else if !applied_view.receivers.contains_key(&key) {
+            self.request_reconcile();
+        }
     }
 
     /// Requests that a receiver is removed from the membership view, in the background. Does not compare the others, as

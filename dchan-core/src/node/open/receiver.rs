@@ -325,10 +325,7 @@ impl Inner {
             // The reconciler restores only registered receivers. If the view has lost this one before it was
             // registered, the reconciler has skipped it, and must run again.
             self.registered.lock().insert(inbox.id);
-            let is_listed = self.shared.view.borrow().receivers.contains_key(&inbox.key());
-            if !is_listed {
-                self.request_reconcile();
-            }
+            self.expect_listed(inbox.key(), version);
 
             debug!(namespace = %inbox.namespace, receiver = %inbox.id, "receiver opened");
             Ok(())

@@ -5,7 +5,7 @@ use std::{
 };
 
 use async_trait::async_trait;
-use tokio::sync::watch;
+use tokio::{sync::watch, time::sleep};
 
 use super::*;
 use crate::{
@@ -58,6 +58,20 @@ async fn the_list_is_mended_whatever_was_changed_in_it() {
 
     drop(kept);
     lists(&node, &[]).await;
+    node.shutdown().await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_receiver_that_is_lost_before_its_first_view_is_applied_is_added_again() {
+    let list = StaticMembership::new();
+    let node = start(&MemoryNetwork::new(1), &list, "a:1").await;
+    sleep(Duration::from_secs(1)).await;
+
+    let kept = node.receiver("n").await.unwrap();
+    assert!(node.inner().applied_view.lock().receivers.is_empty());
+    list.change(&[Change::ReceiverGone { namespace: name(), id: kept.id() }]);
+
+    lists(&node, &[&kept]).await;
     node.shutdown().await.unwrap();
 }
 
