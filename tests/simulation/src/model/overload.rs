@@ -55,7 +55,8 @@ pub(super) fn check(run: &Run<'_>) -> Verdict {
             Event::OverloadPushed(BOUNDED, id, Admitted::NoMemory)
                 if may_have_large_backlog(run, &(entry.at..entry.at)) =>
             {
-                queues.entry(BOUNDED).or_default().on_pushed(BOUNDED, id, Admitted::No, 0)?;
+                let is_duplicate = queues.entry(BOUNDED).or_default().surely_present.contains(&id);
+                require!(!is_duplicate, "{BOUNDED} refuses {id}, which it has");
             }
             Event::OverloadPushed(queue, id, admitted) => {
                 let displaced = largest_contents(run, entry.at) / (2 * KEY_LEN);
