@@ -91,22 +91,17 @@ impl Fence {
     /// Raises the fence, unless it is as high already. Returns its height afterwards.
     pub(crate) fn raise(&self, to: u64) -> u64 {
         let mut state = self.state.lock();
-        if to > state.highest {
-            state.highest = to;
-            observe(|| Step::Fenced { fence: to });
-
-            for outcome in std::mem::take(&mut state.present).0 {
-                state.earlier.push(outcome);
-            }
-        }
+        state.raise(to);
         state.highest
     }
 
     /// Raises the fence to that of a job, and returns whether the job may begin.
     pub(crate) fn pass(&self, job: FencedJob) -> bool {
         self.passed.notify_one();
-        let highest = self.raise(job.fence.get());
-        job.fence.get() == highest && !self.state.lock().recalled.contains(&(job.id, job.stamp))
+
+        let mut state = self.state.lock();
+        state.raise(job.fence.get());
+        job.fence.get() == state.highest && !state.recalled.contains(&(job.id, job.stamp))
     }
 
     /// Keeps the `asked` jobs from beginning, if they have not yet. Only the jobs that are `held` in the inboxes stay marked,
@@ -154,6 +149,18 @@ impl Fence {
 }
 
 impl State {
+    fn raise(&mut self, to: u64) {
+        if to <= self.highest {
+            return;
+        }
+        self.highest = to;
+        observe(|| Step::Fenced { fence: to });
+
+        for outcome in std::mem::take(&mut self.present).0 {
+            self.earlier.push(outcome);
+        }
+    }
+
     fn all(&self) -> impl Iterator<Item = &Remembered> {
         self.earlier.0.iter().chain(&self.present.0)
     }

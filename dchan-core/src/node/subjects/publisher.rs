@@ -315,9 +315,9 @@ impl Inner {
         }
     }
 
-    /// Waits until all routers have lanes to the receivers of this version of the view.
+    /// Waits until this version of the view has been applied, unless the node closes first.
     async fn wait_until_applied(&self, version: Version) -> Result<(), OpenError> {
-        let applied = self.view_applied.wait_until(|| self.applied_view.lock().version >= version);
+        let applied = self.until_applied(version);
         self.closing.run_until_cancelled(applied).await.ok_or(OpenError::NodeStopped)
     }
 }
