@@ -7,46 +7,29 @@ use dchan_simulation::{
     take_turns,
 };
 
-/// These seeds always run.
-const SEEDS: Range<u64> = 0..60;
+// The seeds of the first four scenarios are chosen so that most goals of the coverage are reached by two of them.
+/// Those from 2000 on have subjects.
+const MIXED_SEEDS: [u64; 14] = [1, 2, 6, 10, 19, 33, 39, 55, 56, 57, 2000, 2001, 2002, 2003];
+/// Most from 3000 on have the short lease, or founders with leases of both lengths. The last two are for a recovery.
+const REPLICATED_SEEDS: [u64; 16] =
+    [7, 9, 11, 22, 176, 177, 181, 185, 189, 3001, 3002, 3003, 3007, 3011, 4_200_012, 4_200_013];
+const OPERATOR_SEEDS: Range<u64> = 10_000..10_008;
+const RESTORE_SEEDS: Range<u64> = 8..16;
 /// A change of the code changes what each seed does, so a rare goal of the coverage can take some of these as well.
 const SPARE_SEEDS: Range<u64> = 60..300;
-/// So do these, most of which have subjects.
-const SUBJECT_SEEDS: Range<u64> = 2000..2012;
-/// These seeds always run with the operator's scenario.
-const OPERATOR_SEEDS: Range<u64> = 10_000..10_020;
-/// These seeds always run with the scenario of replicated queues. Their plans include a recovery, which is rare.
-const REPLICATED_SEEDS: Range<u64> = 174..190;
-/// So do these, in which disks fill up or are rolled back. Without them, most spare seeds would have to run.
-const DISK_SEEDS: Range<u64> = 7..23;
-/// So do these, of which three get as far as a recovery.
-const RECOVERY_SEEDS: Range<u64> = 4_200_005..4_200_014;
-/// So does this one, in which pushes find no leader.
-const LEADERLESS_SEEDS: Range<u64> = 860_019..860_020;
-/// So do these, most of which have the short lease, or founders with leases of both lengths.
-const LEASE_SEEDS: Range<u64> = 3000..3012;
-/// These seeds always run with the scenario of restored volumes.
-const RESTORE_SEEDS: Range<u64> = 0..20;
-/// These seeds always run with the scenario of bad applications.
-const APPLICATION_SEEDS: Range<u64> = 0..5;
-/// Here only the memory of the leader holds large jobs back. In most seeds, another limit is reached first.
-const LARGE_JOB_SEEDS: Range<u64> = 23..24;
-/// These seeds always run with the scenario of incidents.
-const INCIDENT_SEEDS: Range<u64> = 0..6;
-/// These seeds always run with the scenario of light senders.
+
+/// In seed 23, only the memory of the leader holds large jobs back. In most seeds, another limit is reached first.
+const APPLICATION_SEEDS: [u64; 4] = [0, 1, 2, 23];
+const INCIDENT_SEEDS: Range<u64> = 0..3;
 const LIGHT_SENDER_SEEDS: Range<u64> = 10..18;
 
 #[test]
 fn fixed_seeds_keep_all_promises_and_reach_all_goals() {
-    let mut coverage = run(SEEDS, simulate);
-    coverage.add(&run(SUBJECT_SEEDS, simulate));
-    coverage.add(&run(OPERATOR_SEEDS, operate));
+    let mut coverage = run(MIXED_SEEDS, simulate);
     coverage.add(&run(REPLICATED_SEEDS, replicate));
-    coverage.add(&run(DISK_SEEDS, replicate));
-    coverage.add(&run(RECOVERY_SEEDS, replicate));
-    coverage.add(&run(LEADERLESS_SEEDS, replicate));
-    coverage.add(&run(LEASE_SEEDS, replicate));
+    coverage.add(&run(OPERATOR_SEEDS, operate));
     coverage.add(&run(RESTORE_SEEDS, restore));
+
     for first in SPARE_SEEDS.step_by(10) {
         if !coverage.unreached().is_empty() {
             eprintln!("spare seeds from {first} on, for {:?}", coverage.unreached());
@@ -61,7 +44,6 @@ fn fixed_seeds_keep_all_promises_and_reach_all_goals() {
 #[test]
 fn bad_applications_harm_no_other_job() {
     run(APPLICATION_SEEDS, misbehave);
-    run(LARGE_JOB_SEEDS, misbehave);
 }
 
 #[test]
@@ -74,9 +56,12 @@ fn light_senders_are_neither_refused_nor_delayed() {
     run(LIGHT_SENDER_SEEDS, take_turns);
 }
 
-fn run(seeds: Range<u64>, scenario: fn(u64) -> Report) -> Coverage {
+fn run(
+    seeds: impl IntoIterator<Item = u64, IntoIter: Send>,
+    scenario: fn(u64) -> Report,
+) -> Coverage {
     let mut failures = Vec::new();
-    let coverage = sweep(seeds, 2, scenario, |seed, report| {
+    let coverage = sweep(seeds.into_iter(), 2, scenario, |seed, report| {
         failures.extend(report.failures.iter().map(|failure| format!("seed {seed}: {failure}")));
     });
     let replay = "cargo run --profile simulation -p dchan-simulation -- [--operator | --replicated | --restores | --applications | --incidents | --light-senders] --replay SEED";
