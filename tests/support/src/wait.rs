@@ -7,6 +7,9 @@ use tokio::time::{Instant, sleep, timeout};
 /// The timeout for events that must happen. It is far longer than they take on a busy machine.
 pub const PATIENCE: Duration = Duration::from_secs(120);
 
+/// The longest pause between two checks that are costly, such as a request or a command.
+const MAX_PAUSE: Duration = Duration::from_millis(50);
+
 /// [`Wait::until`], for at most [`PATIENCE`].
 #[track_caller]
 pub fn until<C: Condition>(what: &str, check: impl FnMut() -> C) -> impl Future<Output = C::Value> {
@@ -30,8 +33,13 @@ pub fn until_blocking<C: Condition>(what: &str, mut check: impl FnMut() -> C) ->
             Ok(value) => return value,
             Err(found) => assert!(start.elapsed() < PATIENCE, "{awaited}{found}"),
         }
-        thread::sleep(Duration::from_millis(5));
+        thread::sleep(pause_after(start.elapsed(), Duration::from_millis(5)));
     }
+}
+
+/// Returns the pause before the next costly check. It grows, so that a long wait is at most a twentieth too long.
+fn pause_after(waited: Duration, shortest: Duration) -> Duration {
+    (waited / 20).min(MAX_PAUSE).max(shortest)
 }
 
 /// A time limit and a polling interval, both on tokio's clock, which may be paused.
@@ -86,7 +94,8 @@ impl Wait {
         }
     }
 
-    /// Like [`until`](Self::until), with an asynchronous check. The time limit also applies to each check.
+    /// Like [`until`](Self::until), with an asynchronous check. The time limit also applies to each check, and the
+    /// pauses of a long wait grow up to 50 ms.
     #[track_caller]
     pub fn until_async<C: Condition>(
         self,
@@ -102,7 +111,7 @@ impl Wait {
                     Ok(Err(found)) => assert!(start.elapsed() < self.limit, "{awaited}{found}"),
                     Err(_) => panic!("{awaited}: the check does not return"),
                 }
-                sleep(self.interval).await;
+                sleep(pause_after(start.elapsed(), self.interval)).await;
             }
         }
     }
