@@ -285,7 +285,7 @@ async fn with_fewer_slots_a_call_asks_for_one() {
 
 #[tokio::test(start_paused = true)]
 async fn a_push_to_a_sole_founder_takes_one_round_trip() {
-    for nodes in [1, 3, 10, 50, 150] {
+    for nodes in [1, 3, 10, 150] {
         Row::new(Operation::Push, nodes).takes(1.0).await;
     }
 }

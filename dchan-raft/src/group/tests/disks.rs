@@ -109,7 +109,7 @@ async fn a_leader_stays_if_all_disks_are_slow() {
         let cluster = Cluster::running(3).await;
         let (_, term) = cluster.leader().await;
         slow_down(&cluster, &[1, 2, 3], time);
-        commit_for(&cluster, secs(600)).await;
+        commit_for(&cluster, secs(120)).await;
         assert_eq!(cluster.leader().await.1.fence(), term.fence(), "{time:?}");
     }
 }

@@ -84,12 +84,14 @@ async fn a_last_attempt_that_waits_at_a_worker_survives_a_failover() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn twenty_rolling_deploys_of_the_founders_leave_their_job_in_its_first_attempt() {
+async fn rolling_deploys_of_the_founders_leave_their_job_in_its_first_attempt() {
     for attempts in [1, 15] {
         let (cluster, queue) = start().await;
         set_attempts(&cluster, attempts).await;
         queue.push(0).await.unwrap();
-        for _deploy in 0..20 {
+
+        // That stops the job's worker more often than the job has attempts.
+        for _deploy in 0..6 {
             for at in FOUNDERS {
                 // The job is always on the founder that stops next, whether that leads or not.
                 let node = cluster.node(at);

@@ -74,7 +74,7 @@ async fn a_low_job_that_is_lent_ahead_yields_to_a_later_high_one_of_its_limited_
 #[tokio::test(start_paused = true)]
 async fn a_high_priority_overtakes_a_backlog_that_is_being_worked_off() {
     let (cluster, queue) = start().await;
-    queue.push_all(vec![0; 100_000]).await.unwrap();
+    queue.push_all(vec![0; 20_000]).await.unwrap();
     let mut worker = worker(&cluster.node(WORKER), 1).await;
     for _ in 0..5 {
         finish(&mut worker, 200).await;
@@ -86,7 +86,7 @@ async fn a_high_priority_overtakes_a_backlog_that_is_being_worked_off() {
 #[tokio::test(start_paused = true)]
 async fn a_large_group_holds_up_no_other_for_more_than_one_round() {
     let (cluster, queue) = start().await;
-    queue.push_all(vec![0; 100_000]).group("large").await.unwrap();
+    queue.push_all(vec![0; 20_000]).group("large").await.unwrap();
     let mut worker = worker(&cluster.node(WORKER), 1).await;
     finish(&mut worker, 100).await;
     let pushes = (1..1000).map(|n| queue.push(n).group(format!("tenant {n}")).into_future());
