@@ -252,12 +252,6 @@ pub enum RecvError {
         /// The node of the lost process.
         from: NodeId,
     },
-    /// Broadcasts may have been missed between the previous message and the next one.
-    ///
-    /// A subscription always reports this, and a receiver only on request: see
-    /// [`OpenReceiver::report_gaps`](crate::OpenReceiver::report_gaps).
-    #[error("some broadcasts may have been missed")]
-    Gap,
     /// No message arrived before the timeout expired: see [`Receiver::item_within`](crate::Receiver::item_within).
     #[error("no message in {within:?}")]
     TimedOut {
@@ -267,6 +261,12 @@ pub enum RecvError {
     /// The node has stopped.
     #[error("the node has stopped")]
     NodeStopped,
+    /// Broadcasts may have been missed between the previous message and the next one.
+    ///
+    /// A subscription always reports this, and a receiver only on request: see
+    /// [`OpenReceiver::report_gaps`](crate::OpenReceiver::report_gaps).
+    #[error("some broadcasts may have been missed")]
+    Gap,
 }
 
 /// The error returned by [`Receiver::try_recv`](crate::Receiver::try_recv).
