@@ -22,7 +22,7 @@ spec:
         seccompProfile: { type: RuntimeDefault }
       containers:
         - name: dchan
-          image: dchan:0.8.0      # replace it with the name of the image in your registry
+          image: dchan:0.9.0      # replace it with the name of the image in your registry
           securityContext: { allowPrivilegeEscalation: false, capabilities: { drop: [ALL] } }
           # These nodes have no vote and no disk. They speak plain HTTP, and the token is all that protects them.
           args: [node, --http, "[::]:9001", --http-behind-proxy]

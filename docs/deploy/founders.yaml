@@ -40,7 +40,7 @@ spec:
                 topologyKey: topology.kubernetes.io/zone
       containers:
         - name: dchan
-          image: dchan:0.8.0      # replace it with the name of the image in your registry
+          image: dchan:0.9.0      # replace it with the name of the image in your registry
           securityContext: { allowPrivilegeEscalation: false, capabilities: { drop: [ALL] } }
           # [::] accepts IPv6 and IPv4, and also works in a pod that has only one of them.
           args: [node, --listen, "[::]:7001", --advertise, "$(POD).dchan:7001", --data, /data, --http, "[::]:9001"]
