@@ -7,6 +7,7 @@ pub use crate::json::{
 pub use crate::{
     bytes::ByteSize,
     command::CommandReport,
+    moves::{MoveReport, Obstacle},
     reason_counter::ReasonCounter,
     reasons::{ReasonGroup, are_reasons_alike, group_reasons, reason_contains, reason_matches},
     report::{

@@ -14,6 +14,7 @@ pub mod internal;
 mod job_row;
 #[cfg(feature = "json")]
 mod json;
+mod moves;
 mod reason_counter;
 mod reasons;
 #[allow(missing_docs, reason = "only `internal` exports its items")]

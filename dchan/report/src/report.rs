@@ -5,7 +5,7 @@ use std::time::UNIX_EPOCH;
 use dchan_core::{Expiries, JobCounts, JobId, NodeId, OutboxMetrics, internal::environment};
 use serde::{Deserialize, Serialize};
 
-use crate::{command::CommandReport, copies::CopyRow, dispatch::Dispatch};
+use crate::{command::CommandReport, copies::CopyRow, dispatch::Dispatch, moves::MoveReport};
 
 /// The prefix of the fault of a local queue that is intact, but whose jobs cannot move into the replicated queue.
 pub const STUCK_MOVE: &str = "its jobs cannot move into the replicated queue: ";
@@ -29,6 +29,8 @@ pub struct Report {
     pub queues: Vec<QueueReport>,
     /// The queues that are damaged or cannot be opened, each with the reason.
     pub queue_faults: Vec<(String, String)>,
+    /// The local queues of earlier releases that are still in the data directory.
+    pub moves: Vec<MoveReport>,
     pub stalls: Vec<StallReport>,
     /// The relays that have recently slowed down the node's broadcasts: the channel, and the relay's address.
     pub slow_relays: Vec<(String, String)>,
