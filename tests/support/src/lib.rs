@@ -2,15 +2,11 @@
 //!
 //! It is published because `dchan-conformance` uses its waits, and can change in any release.
 
-#![cfg_attr(docsrs, feature(doc_cfg))]
-
 mod cluster_dir;
 mod left_out;
 mod open_files;
 mod ports;
 mod process;
-#[cfg(feature = "recorded")]
-pub mod recorded;
 mod wait;
 
 pub use cluster_dir::ClusterDir;
