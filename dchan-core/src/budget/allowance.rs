@@ -24,7 +24,7 @@ impl Allowance {
         Self { reservation: MemoryReservation::new(budget), waiter, is_waiting: false }
     }
 
-    /// The lane may accept a message while it uses fewer bytes than this.
+    /// The lane may accept a message while it uses fewer bytes than this, whatever the other lanes hold.
     pub(crate) fn limit(&self) -> u64 {
         Self::MINIMUM + self.reservation.bytes
     }
@@ -33,13 +33,21 @@ impl Allowance {
     /// known before it is encoded.
     #[inline]
     pub(crate) fn has_capacity(&self, held: u64) -> bool {
-        held < self.limit()
+        held < self.limit() || self.can_extend()
+    }
+
+    /// Whether the lane can have more memory at once. A lane may be at its limit although the budget has room, because
+    /// its reservation follows only its own messages. It must not have to queue then, as a broadcast cannot wait.
+    #[cold]
+    fn can_extend(&self) -> bool {
+        // A lane that has queued needs the block of its turn, or others could take the memory before it wakes.
+        !self.is_waiting && self.reservation.budget.has_room()
     }
 
     /// Called after the lane has accepted messages. Extends the reservation if the `held` bytes have used it up.
     #[inline]
     pub(crate) fn grow_for(&mut self, held: u64) {
-        if !self.has_capacity(held) {
+        if held >= self.limit() {
             self.extend(held);
         }
     }

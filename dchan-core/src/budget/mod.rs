@@ -154,6 +154,12 @@ impl Budget {
         self.reserved.load(SeqCst) >= self.total
     }
 
+    /// Whether memory is left even after each waiting lane has got a block.
+    fn has_room(&self) -> bool {
+        let awaited = self.waiting.load(SeqCst) as u64 * BLOCK_BYTES;
+        self.reserved.load(SeqCst) + awaited < self.total
+    }
+
     /// Whether lanes wait for memory.
     fn is_contended(&self) -> bool {
         self.waiting.load(SeqCst) > 0
