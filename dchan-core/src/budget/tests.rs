@@ -37,6 +37,18 @@ impl Lane {
         count
     }
 
+    fn accept(&self, bytes: u64) {
+        let mut state = self.state.lock();
+        let (allowance, held) = &mut *state;
+        *held += bytes;
+        allowance.grow_for(*held);
+    }
+
+    fn has_capacity(&self) -> bool {
+        let (allowance, held) = &*self.state.lock();
+        allowance.has_capacity(*held)
+    }
+
     fn free(&self, bytes: u64) {
         let mut state = self.state.lock();
         let (allowance, held) = &mut *state;
@@ -197,4 +209,84 @@ fn a_lane_that_flows_alone_borrows_seldom() {
     }
     lane.free(held - 1);
     assert_eq!(all.reserved(), 0, "within the minimum it needs nothing");
+}
+
+/// Each size around the minimum, and around the ends of the first blocks.
+fn sizes_around_limits() -> Vec<u64> {
+    let mut sizes = Vec::new();
+    for blocks in 0..4 {
+        let limit = MINIMUM + blocks * BLOCK_BYTES;
+        sizes.extend(limit - 2..=limit + 2);
+    }
+    sizes
+}
+
+#[test]
+fn a_lane_has_capacity_at_each_size_while_the_budget_has_room() {
+    for first in sizes_around_limits() {
+        for second in sizes_around_limits() {
+            let all = lanes(100 * BLOCK_BYTES, 1);
+            let lane = &all.lanes[0];
+
+            lane.accept(first);
+            assert!(lane.has_capacity(), "grown to {first}");
+            lane.accept(second);
+            assert!(lane.has_capacity(), "grown from {first} by {second}");
+            lane.free(first);
+            assert!(lane.has_capacity(), "shrunk by {first} to {second}");
+        }
+    }
+}
+
+#[test]
+fn a_lane_that_has_grown_in_a_full_budget_has_capacity_once_that_is_free() {
+    for size in sizes_around_limits() {
+        let all = lanes(10 * BLOCK_BYTES, 2);
+        let hog = &all.lanes[0];
+        let lane = &all.lanes[1];
+
+        hog.fill(BLOCK_BYTES);
+        lane.accept(size);
+        assert_eq!(lane.has_capacity(), size < MINIMUM, "{size} bytes in a full budget");
+
+        hog.free(hog.held());
+        assert!(lane.has_capacity(), "{size} bytes");
+    }
+}
+
+#[test]
+fn a_lane_that_has_shrunk_while_others_waited_has_capacity_beyond_their_blocks() {
+    for size in sizes_around_limits() {
+        let all = lanes(10 * BLOCK_BYTES, 3);
+        let hog = &all.lanes[0];
+        let lane = &all.lanes[1];
+
+        lane.accept(size + 1);
+        hog.fill(BLOCK_BYTES);
+        all.lanes[2].wait();
+        lane.free(1);
+
+        hog.free(hog.held());
+        assert!(lane.has_capacity(), "{size} bytes, before the other lane is served");
+        all.serve();
+        assert!(lane.has_capacity(), "{size} bytes, after the other lane is served");
+    }
+}
+
+#[test]
+fn no_lane_takes_the_block_that_another_waits_for() {
+    for freed in [0, 1, BLOCK_BYTES - 1, BLOCK_BYTES, BLOCK_BYTES + 1] {
+        let all = lanes(10 * BLOCK_BYTES, 3);
+        let hog = &all.lanes[0];
+        let waiting = &all.lanes[1];
+        let other = &all.lanes[2];
+        for lane in &all.lanes {
+            lane.fill(BLOCK_BYTES);
+        }
+
+        waiting.wait();
+        hog.free(freed);
+        assert!(!waiting.has_capacity(), "it is not served yet");
+        assert_eq!(other.has_capacity(), freed > BLOCK_BYTES, "{freed} bytes are free");
+    }
 }

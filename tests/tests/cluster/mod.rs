@@ -17,6 +17,7 @@ mod flow;
 mod handover;
 mod leaks;
 mod memory;
+mod missable;
 mod raft;
 mod slow_list;
 mod storms;
