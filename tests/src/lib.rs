@@ -1,8 +1,8 @@
 //! Conformance suites and examples for implementers of [`Transport`](dchan_core::Transport) and
 //! [`Membership`](dchan_core::Membership).
 //!
-//! - [`full_transport_suite!`] and [`full_membership_suite!`] test every rule of `docs/contract.md`. The former also
-//!   runs whole clusters over the transport. [`transport_suite!`] and [`membership_suite!`] test only the basic rules.
+//! - [`transport_suite!`] and [`membership_suite!`] test every rule of `docs/contract.md`. The former also runs whole
+//!   clusters over the transport.
 //! - [`tcp`] is an example transport over plain TCP, and `unary` is one built from unary gRPC calls.
 //! - [`adversary`] is a peer that deliberately violates the protocol.
 //!
@@ -28,6 +28,8 @@ pub mod unary;
 
 #[cfg(feature = "unary")]
 pub use hyper_channel::HyperChannel;
+#[doc(hidden)]
+pub use {membership_suite as full_membership_suite, transport_suite as full_transport_suite};
 
 /// The tutorial's transport passes the suite.
 #[cfg(doctest)]

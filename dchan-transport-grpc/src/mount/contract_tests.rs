@@ -132,7 +132,7 @@ mod on_one_thread {
 }
 
 mod encrypted_on_many_threads {
-    dchan_conformance::full_transport_suite!(
+    dchan_conformance::transport_suite!(
         super::encrypted(),
         flavor = "multi_thread",
         worker_threads = 3

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use dchan_core::{Change, MembershipError};
+use futures::future::try_join_all;
 use tokio::time::timeout;
 
 use super::{
@@ -92,7 +93,7 @@ pub async fn m_apply_2(fixture: &dyn MembershipFixture) -> Outcome {
     world.end(members).await
 }
 
-pub(super) async fn shown_at_once(member: &Member, counter: u64) -> Outcome<Receiver> {
+async fn shown_at_once(member: &Member, counter: u64) -> Outcome<Receiver> {
     let receiver = member.receiver(counter);
     let version = member.apply(&[receiver.comes()]).await?;
     let view = member.view();
@@ -186,4 +187,19 @@ async fn dropped(world: &World<'_>, member: &Member) -> Outcome {
     member.apply(&[second.comes()]).await?;
     ensure!(second.is_in(&member.view()), "a change after one that was dropped is not shown");
     Ok(())
+}
+
+/// M-APPLY-5: M-APPLY-2 holds for each of many concurrent calls on one node, also if they share a commit.
+pub async fn m_apply_5(fixture: &dyn MembershipFixture) -> Outcome {
+    const CALLS: u64 = 50;
+    let world = World::new(fixture);
+    let members = world.founders().await?;
+
+    for member in &members {
+        try_join_all((0..CALLS).map(|counter| shown_at_once(member, counter))).await?;
+    }
+
+    let total = members.len() * CALLS as usize;
+    all_see(&members, "all receivers", |view| view.receivers.len() == total).await?;
+    world.end(members).await
 }

@@ -2,7 +2,8 @@
 
 use std::{sync::mpsc, thread, time::Duration};
 
-use tokio::time::{Instant, sleep};
+use dchan_core::{Boot, Change, Incarnation, NodeEntry};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::{
     changing::leading,
@@ -127,4 +128,34 @@ pub async fn m_leave_2(fixture: &dyn MembershipFixture) -> Outcome {
         world.end(members).await
     })
     .await
+}
+
+/// M-LEAVE-3: `leave` stops all tasks even if the membership is not dropped, and even if `start` has failed.
+pub async fn m_leave_3(fixture: &dyn MembershipFixture) -> Outcome {
+    let mut kept = Vec::new();
+    let leaving = async {
+        let world = World::new(fixture);
+        let mut members = world.founders().await?;
+
+        // A node cannot start while the view has a higher incarnation of it. It may fail, or wait.
+        let mut older = world.newcomer().await?;
+        let entry = NodeEntry {
+            addr: older.me.addr.clone(),
+            boot: Boot(older.me.boot.0 ^ 1),
+            incarnation: Incarnation(older.me.incarnation.0 + 1000),
+            tags: Default::default(),
+        };
+        members[0].apply(&[Change::Node { id: older.me.id, entry }]).await?;
+        let _failed = timeout(Duration::from_secs(1), older.start()).await;
+        members.push(older);
+
+        for member in &members {
+            kept.push(member.membership.clone());
+        }
+        world.end(members).await
+    };
+
+    let outcome = leaving_no_task(leaving).await;
+    drop(kept);
+    outcome
 }

@@ -193,3 +193,27 @@ async fn made_while_cut_off(world: &World<'_>, member: &Member, change: Change) 
     let changes = [change];
     try_join(member.apply(&changes), heals).await.map(drop)
 }
+
+/// M-VIEW-2: A watch receiver that `view` returned before `start` is told of all later changes. A node keeps that one.
+pub async fn m_view_2(fixture: &dyn MembershipFixture) -> Outcome {
+    let world = World::new(fixture);
+    let mut members = world.founders().await?;
+    let mut newcomer = world.newcomer().await?;
+
+    let mut early = newcomer.membership.view();
+    bounded("start", newcomer.start()).await??;
+    early.mark_unchanged();
+
+    let receiver = members[0].receiver(1);
+    members[0].apply(&[receiver.comes()]).await?;
+    loop {
+        let told = bounded("a change of the view from before `start`", early.changed()).await?;
+        ensure!(told.is_ok(), "the view from before `start` has ended");
+        if receiver.is_in(&early.borrow_and_update()) {
+            break;
+        }
+    }
+
+    members.push(newcomer);
+    world.end(members).await
+}

@@ -5,7 +5,6 @@
 
 mod changing;
 mod fixture;
-mod further;
 mod leaving;
 mod listing;
 mod member;
@@ -16,7 +15,6 @@ mod world;
 
 pub use changing::*;
 pub use fixture::{Life, MembershipFixture};
-pub use further::*;
 pub use leaving::*;
 pub use listing::*;
 pub use starting::*;

@@ -1,4 +1,4 @@
-//! Further rules for lanes, as nodes use them.
+//! Rules for lanes, as nodes use them.
 
 use dchan_core::{Frame, FrameBatch, FrameSink, FrameStream, LaneId, Limits, Received};
 

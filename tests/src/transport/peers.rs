@@ -1,4 +1,4 @@
-//! Further rules for peers that come, go and come back.
+//! Rules for peers that come, go and come back.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Further rules against needless waits.
+//! Rules against needless waits.
 //!
 //! A busy machine delays frames too, but at random. So these checks fail only for a delay that is systematic.
 

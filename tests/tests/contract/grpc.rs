@@ -30,7 +30,7 @@ mod on_one_thread {
 }
 
 mod on_many_threads {
-    dchan_conformance::full_transport_suite!(
+    dchan_conformance::transport_suite!(
         super::plain(),
         flavor = "multi_thread",
         worker_threads = 3
@@ -39,10 +39,4 @@ mod on_many_threads {
 
 mod encrypted {
     dchan_conformance::transport_suite!(super::encrypted());
-
-    /// Of the further rules, this is the one that is about certificates.
-    #[tokio::test]
-    async fn t_peer_2() {
-        dchan_conformance::transport::t_peer_2(&super::encrypted()).await.unwrap();
-    }
 }

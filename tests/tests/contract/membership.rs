@@ -84,12 +84,12 @@ impl MembershipFixture for Fixed {
 
 mod raft_in_memory {
     use super::{Kind, raft};
-    dchan_conformance::full_membership_suite!(raft(Kind::Memory), start_paused = true);
+    dchan_conformance::membership_suite!(raft(Kind::Memory), start_paused = true);
 }
 
 mod raft_over_tcp {
     use super::{Kind, raft};
-    dchan_conformance::full_membership_suite!(
+    dchan_conformance::membership_suite!(
         raft(Kind::Tcp),
         flavor = "multi_thread",
         worker_threads = 2
@@ -97,5 +97,5 @@ mod raft_over_tcp {
 }
 
 mod one_list {
-    dchan_conformance::full_membership_suite!(super::fixed(), start_paused = true);
+    dchan_conformance::membership_suite!(super::fixed(), start_paused = true);
 }

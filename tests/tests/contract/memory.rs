@@ -51,7 +51,7 @@ mod on_one_thread {
 }
 
 mod on_many_threads {
-    dchan_conformance::full_transport_suite!(
+    dchan_conformance::transport_suite!(
         super::fixture(),
         flavor = "multi_thread",
         worker_threads = 3

@@ -72,9 +72,5 @@ mod on_one_thread {
 }
 
 mod on_many_threads {
-    dchan_conformance::full_transport_suite!(
-        super::Quic,
-        flavor = "multi_thread",
-        worker_threads = 3
-    );
+    dchan_conformance::transport_suite!(super::Quic, flavor = "multi_thread", worker_threads = 3);
 }

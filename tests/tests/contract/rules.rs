@@ -11,18 +11,23 @@ use dchan_conformance::{
 #[test]
 fn every_rule_is_checked_and_every_check_has_a_rule() {
     let rules: BTreeSet<String> = contract_rules().into_iter().map(|(id, _)| id).collect();
-    let checks: BTreeSet<String> = transport::RULES
-        .iter()
-        .map(Rule::id)
-        .chain(transport::FURTHER_RULES.iter().map(Rule::id))
-        .chain(membership::FURTHER_RULES.iter().map(Rule::id))
-        .chain(membership::RULES.iter().map(Rule::id))
-        .collect();
+    let of_transports = transport::RULES.iter().map(Rule::id);
+    let of_memberships = membership::RULES.iter().map(Rule::id);
+    let checks: BTreeSet<String> = of_transports.chain(of_memberships).collect();
     assert!(rules.len() >= 44, "the contract could not be read: {rules:?}");
     let unchecked: Vec<_> = rules.difference(&checks).collect();
     let unwritten: Vec<_> = checks.difference(&rules).collect();
     assert!(unchecked.is_empty(), "rules that no test checks: {unchecked:?}");
     assert!(unwritten.is_empty(), "tests that cite no rule: {unwritten:?}");
+}
+
+#[test]
+fn the_other_names_of_the_suites_compile_and_repeat_no_rule() {
+    #[expect(unused_imports, reason = "the suites run under their main names")]
+    use dchan_conformance::{full_membership_suite, full_transport_suite};
+
+    assert!(transport::FURTHER_RULES.is_empty());
+    assert!(membership::FURTHER_RULES.is_empty());
 }
 
 #[test]

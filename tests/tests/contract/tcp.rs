@@ -15,12 +15,12 @@ const GARBAGE: [&[u8]; 3] = [
 
 #[cfg(test)]
 mod conformance {
-    use dchan_conformance::{full_transport_suite, transport::TcpFixture};
+    use dchan_conformance::{transport::TcpFixture, transport_suite};
 
     /// Bytes that your format forbids, here a header with an excessive length.
     const MALFORMED: &[&[u8]] = &[&[0xff; 13]];
 
-    full_transport_suite!(TcpFixture::new(super::TcpTransport, MALFORMED));
+    transport_suite!(TcpFixture::new(super::TcpTransport, MALFORMED));
 }
 
 mod on_many_threads {

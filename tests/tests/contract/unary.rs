@@ -111,9 +111,5 @@ mod on_one_thread {
 }
 
 mod on_many_threads {
-    dchan_conformance::full_transport_suite!(
-        super::Unary,
-        flavor = "multi_thread",
-        worker_threads = 3
-    );
+    dchan_conformance::transport_suite!(super::Unary, flavor = "multi_thread", worker_threads = 3);
 }

@@ -12,7 +12,7 @@ use std::sync::{
 use async_trait::async_trait;
 use dchan_conformance::{
     cluster::{Cluster, Kind},
-    membership::{FURTHER_RULES, Life, MembershipFixture, RULES},
+    membership::{Life, MembershipFixture, RULES},
     rule::{self, Outcome},
     tcp::TcpTransport,
 };
@@ -52,6 +52,9 @@ const ZOO: &[Row<Beast>] = &[
     (Beast::HangsInLeave, &["m_leave_2"]),
     (Beast::SaysThatItHasLeft, &["m_leave_2"]),
     (Beast::LeavesOthersWaiting, &["m_leave_2"]),
+    (Beast::AcksWithTheRunningCommit, &["m_apply_5"]),
+    (Beast::ReplacesItsViewInStart, &["m_view_2"]),
+    (Beast::StopsOnlyWhenDropped, &["m_leave_3"]),
 ];
 
 #[test]
@@ -76,34 +79,12 @@ async fn the_same_without_a_fault_passes() {
     }
 }
 
-#[tokio::test(start_paused = true)]
-async fn each_further_rule_catches_what_the_basic_rules_let_pass() {
-    let beasts = [
-        Beast::AcksWithTheRunningCommit,
-        Beast::ReplacesItsViewInStart,
-        Beast::StopsOnlyWhenDropped,
-    ];
-    assert_eq!(beasts.len(), FURTHER_RULES.len(), "there is somebody for each rule");
-
-    for (beast, further) in beasts.into_iter().zip(FURTHER_RULES) {
-        for basic in names() {
-            assert_eq!(run(basic, beast).await, Ok(()), "{beast:?}");
-        }
-        assert_eq!(run(further.name, Beast::Tame).await, Ok(()));
-        assert!(run(further.name, beast).await.is_err(), "{beast:?} escapes {further:?}");
-    }
-}
-
 fn names() -> Vec<&'static str> {
     RULES.iter().map(|rule| rule.name).collect()
 }
 
 async fn run(name: &'static str, beast: Beast) -> Outcome {
-    let rule = RULES
-        .iter()
-        .chain(FURTHER_RULES)
-        .find(|rule| rule.name == name)
-        .expect("a rule of that name");
+    let rule = RULES.iter().find(|rule| rule.name == name).expect("a rule of that name");
     let seed = rule::seed();
     let cage = Cage { beast, council: Council::new(beast), lives: AtomicU64::new(1) };
     rule.check(seed, &cage).await

@@ -1,4 +1,4 @@
-//! Transports that keep all basic rules, and still harm a cluster.
+//! Transports that deliver their frames, and still harm a cluster.
 
 use std::{
     collections::HashSet,

@@ -1,7 +1,7 @@
 //! Broken transports.
 
 mod beast;
-mod further;
+mod causes;
 mod halves;
 mod harmful;
 mod per_frame;
@@ -66,7 +66,7 @@ const ZOO: &[Row<Beast>] = &[
 ];
 
 #[test]
-#[ignore = "tries every rule on everybody: some minutes"]
+#[ignore = "tries every rule of the table on everybody: some minutes"]
 fn teeth() {
     let table = Table::new("transport", &names(), ZOO, run);
     println!("{table}");
@@ -75,7 +75,7 @@ fn teeth() {
 }
 
 #[test]
-fn there_is_somebody_for_each_rule() {
+fn the_table_shows_each_caught_by_the_rules_about_it() {
     Table::checked_in("transport", &names()).bites(ZOO);
 }
 
@@ -119,8 +119,10 @@ async fn a_fixture_whose_strangers_prove_nothing_is_told_so() {
     }
 }
 
+/// The columns of the table: the rules that are about one of [`ZOO`]. Those in [`causes`] cover the rest.
 fn names() -> Vec<&'static str> {
-    RULES.iter().map(|rule| rule.name).collect()
+    let is_targeted = |name: &&str| ZOO.iter().any(|(_, about)| about.contains(name));
+    RULES.iter().map(|rule| rule.name).filter(is_targeted).collect()
 }
 
 async fn run(name: &'static str, beast: Beast) -> Outcome {

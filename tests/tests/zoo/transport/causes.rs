@@ -1,14 +1,14 @@
-//! The further rules catch what the basic rules let pass, and name the cause.
+//! Transports that deliver their frames, and still harm a cluster. The check that catches one names the cause.
 
 use std::collections::BTreeSet;
 
 use dchan_conformance::{
     rule::{self, Outcome},
-    transport::{FURTHER_RULES, RULES},
+    transport::RULES,
 };
 use dchan_core::MemoryNetwork;
 
-use super::{Cage, Strangers, beast::Beast, harmful::Harm};
+use super::{Cage, Strangers, ZOO, beast::Beast, harmful::Harm};
 
 /// Each harm, a rule that it fails, and words of what the check has seen.
 const HARMS: &[(Harm, &str, &str)] = &[
@@ -52,26 +52,14 @@ fn swapped_messages_are_seen_in_channels_and_calls() {
 fn there_is_somebody_for_each_rule() {
     let mut caught = BTreeSet::from(RULES_OF_ORDER);
     caught.extend(HARMS.iter().map(|(_, rule, _)| *rule));
-    assert_eq!(caught, FURTHER_RULES.iter().map(|rule| rule.name).collect());
+    caught.extend(ZOO.iter().flat_map(|(_, about)| *about));
+    assert_eq!(caught, RULES.iter().map(|rule| rule.name).collect());
 }
 
 #[test]
 fn the_same_without_a_fault_passes() {
-    for rule in FURTHER_RULES {
+    for rule in RULES {
         assert_eq!(run(rule.name, Beast::Tame, Harm::None), Ok(()));
-    }
-}
-
-#[test]
-#[ignore = "tries every basic rule on every harm: half a minute"]
-fn the_basic_rules_grow_no_teeth() {
-    let mut harms: Vec<Harm> = HARMS.iter().map(|(harm, ..)| *harm).collect();
-    harms.dedup();
-
-    for harm in harms {
-        for rule in RULES {
-            assert_eq!(run(rule.name, Beast::Tame, harm), Ok(()), "{harm:?}");
-        }
     }
 }
 
@@ -86,7 +74,7 @@ fn seen_by(rule: &str, beast: Beast, harm: Harm) -> String {
 /// Each check has its own runtime, so that no task of a failed one lives on.
 #[tokio::main(flavor = "current_thread", start_paused = true)]
 async fn run(name: &str, beast: Beast, harm: Harm) -> Outcome {
-    let rule = RULES.iter().chain(FURTHER_RULES).find(|rule| rule.name == name).unwrap();
+    let rule = RULES.iter().find(|rule| rule.name == name).unwrap();
     let seed = rule::seed();
     let network = MemoryNetwork::new(fastrand::u64(..));
     let cage = Cage { network, beast, harm: Some(harm), strangers: Strangers::Stay };
