@@ -63,7 +63,7 @@ impl Acceptor {
             && let Some(held) = self.log.pass("accept")
         {
             let suppressed = held.lines();
-            tracing::warn!(target: "dchan_transport_grpc::listen", at = %self.local, %error, suppressed, "cannot accept connections");
+            tracing::warn!(at = %self.local, %error, suppressed, "cannot accept connections");
         }
         sleep(pause).await;
         Ok(None)

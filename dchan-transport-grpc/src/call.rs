@@ -1,18 +1,16 @@
 //! Starts and accepts the gRPC call that carries a connection: `Link` in `proto/dchan.proto`.
 
-use std::{future::poll_fn, time::Duration};
+use std::future::poll_fn;
 
 use dchan_core::{Addr, ErrorKind, FrameBatch, TransportError};
 use h2::{
     RecvStream, SendStream,
-    client::ResponseFuture,
     server::{self, SendResponse},
 };
 use http::{
     HeaderMap, HeaderValue, Method, Request, Response, StatusCode,
     header::{CONTENT_TYPE, TE},
 };
-use tokio::time::timeout;
 use tonic::{Code, Status};
 
 use crate::{
@@ -20,29 +18,19 @@ use crate::{
     secure::Socket,
 };
 
-/// The HTTP path of the method `Link`.
+/// The HTTP path of the method `Link`. It is the same for all wire versions, so that nodes can tell each other theirs.
 pub(crate) const LINK_PATH: &str = "/dchan.v1.Transport/Link";
 const GRPC_CONTENT_TYPE: HeaderValue = HeaderValue::from_static("application/grpc");
-/// How long a dialler waits for the headers of the response before it sends without them.
-const HEADERS_PATIENCE: Duration = Duration::from_millis(250);
 
 /// Both directions of a call.
 pub(crate) struct Call {
     pub(crate) outgoing: SendStream<Rope>,
-    pub(crate) incoming: Inbound,
+    pub(crate) incoming: RecvStream,
     /// The trailers with which a server ends its stream. `None` for a client.
     pub(crate) trailers: Option<HeaderMap>,
 }
 
-/// The direction of a call in which the peer sends.
-pub(crate) enum Inbound {
-    Open(RecvStream),
-    /// The headers of the response have not arrived yet.
-    Awaited(ResponseFuture),
-}
-
-/// Makes the call, and returns when the server has accepted it, or a proxy seems to hold its answer back. Dropping the
-/// future closes the socket.
+/// Makes the call, and returns when the server has accepted it. Dropping the future closes the socket.
 pub(crate) async fn start_call(
     socket: Socket,
     to: &Addr,
@@ -65,20 +53,9 @@ pub(crate) async fn start_call(
         .await
         .map_err(broken)?;
     // Here and in `send_response`, the flag says whether the headers also end this side's direction.
-    let (mut response, outgoing) = requests.send_request(request, false).map_err(broken)?;
-
-    // nginx 1.22 with TLS holds the headers back until a message follows, and a listener up to version 0.7 sends none
-    // before it has received one. So the dial goes on without them, but only if the peer's settings have arrived: a
-    // frozen process must not seem to answer.
-    let incoming = loop {
-        if let Ok(response) = timeout(HEADERS_PATIENCE, connection.run_until(&mut response)).await {
-            break Inbound::Open(check_response(response, to)?);
-        }
-        let has_settings = requests.current_max_send_streams() != usize::MAX;
-        if has_settings {
-            break Inbound::Awaited(response);
-        }
-    };
+    let (response, outgoing) = requests.send_request(request, false).map_err(broken)?;
+    let response = connection.run_until(response).await.map_err(broken)?;
+    let incoming = check_response(response, to)?;
 
     // Once the request handle is dropped, the connection closes with its last stream.
     drop(requests);
@@ -86,11 +63,7 @@ pub(crate) async fn start_call(
 }
 
 /// Returns the server's direction of a call, if its response says that it has accepted the call.
-pub(crate) fn check_response(
-    response: Result<Response<RecvStream>, h2::Error>,
-    to: &Addr,
-) -> Result<RecvStream, TransportError> {
-    let response = response.map_err(|error| error::http_error("dial", to, &error))?;
+fn check_response(response: Response<RecvStream>, to: &Addr) -> Result<RecvStream, TransportError> {
     let (head, incoming) = response.into_parts();
     let no_service = |answer: String| {
         TransportError::new(ErrorKind::Refused, "dial", to).because(error::NoService(answer))
@@ -152,7 +125,7 @@ impl Offer {
         });
         let outgoing = answered.map_err(|error| error::http_error("accept from", peer, &error))?;
 
-        Ok(Call { outgoing, incoming: Inbound::Open(self.incoming), trailers: Some(ok_trailers()) })
+        Ok(Call { outgoing, incoming: self.incoming, trailers: Some(ok_trailers()) })
     }
 }
 
@@ -174,7 +147,7 @@ pub(crate) async fn await_call(
 }
 
 /// Returns the message without frames that follows the headers of a response. It makes a proxy pass on headers that it
-/// would otherwise hold back.
+/// would otherwise hold back, as nginx 1.22 does with TLS.
 pub(crate) fn first_message() -> Rope {
     codec::encode(&mut FrameBatch::new())
 }

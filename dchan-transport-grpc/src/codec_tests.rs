@@ -167,7 +167,7 @@ fn malformed_messages_are_errors() {
 }
 
 #[test]
-fn fields_of_later_versions_are_skipped() {
+fn unknown_fields_are_skipped() {
     // Field 9, a varint, in the frame and around it.
     const BYTES: [u8; 8] = [0x48, 1, 0x0a, 4, 0x08, 5, 0x48, 2];
     let frames = decoded(&message(&BYTES), || usize::MAX).unwrap();

@@ -4,13 +4,7 @@ use std::sync::Arc;
 
 use dchan_core::{Addr, Connection, Identity};
 
-use crate::{
-    call::{Call, Inbound},
-    connection::Http2Connection,
-    late_stream::LateStream,
-    sink::GrpcSink,
-    stream::GrpcStream,
-};
+use crate::{call::Call, connection::Http2Connection, sink::GrpcSink, stream::GrpcStream};
 
 /// Turns an accepted call into a connection. Used by both the dialler and the listener.
 pub(crate) fn establish(
@@ -22,15 +16,9 @@ pub(crate) fn establish(
     let connection = Arc::new(connection);
     let Call { outgoing, incoming, trailers } = call;
     let sink = GrpcSink { connection: connection.clone(), outgoing, trailers, peer: peer.clone() };
+    let stream = GrpcStream::new(connection, incoming, peer.clone());
 
-    let established = match incoming {
-        Inbound::Open(incoming) => {
-            Connection::new(sink, GrpcStream::new(connection, incoming, peer.clone()), peer)
-        }
-        Inbound::Awaited(response) => {
-            Connection::new(sink, LateStream::new(connection, response, peer.clone()), peer)
-        }
-    };
+    let established = Connection::new(sink, stream, peer);
     match identity {
         Some(identity) => established.with_identity(identity),
         None => established,

@@ -34,7 +34,6 @@ mod h2_future;
 mod http2;
 #[doc(hidden)]
 pub mod internal;
-mod late_stream;
 mod listen;
 #[cfg(feature = "mount")]
 mod mount;
@@ -53,8 +52,6 @@ pub use transport::GrpcTransport;
 
 #[cfg(test)]
 mod proxy_tests;
-#[cfg(test)]
-mod recorded_tests;
 #[cfg(test)]
 mod tests;
 #[cfg(test)]

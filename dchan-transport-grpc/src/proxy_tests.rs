@@ -13,7 +13,6 @@ use tokio::{
     net::{TcpListener, TcpStream},
     time::timeout,
 };
-use tonic::{Request, Response, Streaming, body::Body};
 
 use crate::{GrpcTransport, http2::STREAM_WINDOW, tonic_peer};
 
@@ -170,52 +169,13 @@ async fn a_further_call_is_refused_once_the_listener_is_dropped() {
     exchange(&mut dialled, &mut accepted).await;
 }
 
-/// Diallers up to version 0.7 send nothing before they have the headers.
 #[tokio::test]
-async fn a_dialler_that_waits_for_headers_passes_a_proxy_that_holds_them() {
+async fn a_dial_passes_a_proxy_that_holds_headers() {
     let mut listener = listen().await;
     let at = proxy(&listener.local_addr(), Headers::WithTheFirstData).await;
-    let mut client = tonic_peer::connect(&at).await;
 
-    let calling = tonic_peer::call_link(&mut client, stream::pending());
-    let accepting = async { listener.accept().await?.ready.await };
-    let meeting = timeout(LONG, async { tokio::join!(calling, accepting) });
-    let (called, accepted) = meeting.await.expect("the headers arrive");
-    called.unwrap();
-    accepted.unwrap();
-}
-
-/// Listeners up to version 0.7 send no message before they have received one.
-#[tokio::test]
-async fn a_listener_that_waits_for_a_message_is_reached_through_a_proxy_that_holds_headers() {
-    let server = tonic_peer::serve(async |request| {
-        let echo = tower::service_fn(async |call: Request<Streaming<tonic_peer::Frames>>| {
-            Ok(Response::new(call.into_inner()))
-        });
-        tonic::server::Grpc::new(tonic_peer::Codec::default())
-            .streaming(echo, request)
-            .await
-    });
-    let at = proxy(&server.await, Headers::WithTheFirstData).await;
-
-    let dialled = timeout(LONG, GrpcTransport::new().dial(&at)).await;
-    let mut dialled = dialled.expect("the dial ends").unwrap();
-    dialled.sink.send(&mut batch_of(3)).await.unwrap();
-    receive(&mut dialled, 1, 3).await;
-}
-
-#[tokio::test]
-async fn a_refusal_that_comes_after_the_dial_keeps_its_kind() {
-    let at = tonic_peer::serve(async |request| {
-        BodyStream::new(request.into_body()).next().await;
-        tonic::Status::permission_denied("not you").into_http::<Body>()
-    });
-
-    let dialled = timeout(LONG, GrpcTransport::new().dial(&at.await)).await;
-    let mut dialled = dialled.expect("the dial ends").unwrap();
-    dialled.sink.send(&mut batch_of(3)).await.unwrap();
-    let error = dialled.stream.recv(&mut FrameBatch::new()).await.unwrap_err();
-    assert_eq!(error.kind, ErrorKind::Refused);
+    let (mut dialled, mut accepted) = meet(&mut listener, &at).await;
+    exchange(&mut dialled, &mut accepted).await;
 }
 
 /// Nodes tell a frozen process by a dial that gets no answer.
@@ -223,5 +183,14 @@ async fn a_refusal_that_comes_after_the_dial_keeps_its_kind() {
 async fn a_dial_waits_for_a_process_that_does_not_answer() {
     let listener = listen().await;
     let (transport, at) = (GrpcTransport::new(), listener.local_addr());
+    assert!(timeout(Duration::from_secs(1), transport.dial(&at)).await.is_err());
+}
+
+#[tokio::test]
+async fn a_proxy_does_not_answer_for_a_process_that_is_silent() {
+    let silent = tonic_peer::serve(|_request| std::future::pending()).await;
+    let at = proxy(&silent, Headers::AtOnce).await;
+
+    let transport = GrpcTransport::new();
     assert!(timeout(Duration::from_secs(1), transport.dial(&at)).await.is_err());
 }

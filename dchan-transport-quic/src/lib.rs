@@ -43,8 +43,6 @@ mod unit;
 pub use transport::QuicTransport;
 
 #[cfg(test)]
-mod recorded_tests;
-#[cfg(test)]
 mod tests;
 #[cfg(test)]
 mod tuning_tests;

@@ -14,7 +14,8 @@ use rustls::pki_types::CertificateDer;
 
 use crate::tuning;
 
-/// The application protocol in the TLS handshake (ALPN). Both sides must offer the same.
+/// The application protocol in the TLS handshake (ALPN). Both sides must offer the same. It is the same for all wire
+/// versions, so that nodes can tell each other theirs.
 const ALPN_PROTOCOL: &[u8] = b"dchan-quic/1";
 /// The maximum number of clients that can wait for the listener to accept them.
 const MAX_INCOMING: usize = 1024;

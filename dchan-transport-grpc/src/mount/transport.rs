@@ -46,8 +46,8 @@ const NO_CLIENT_INFO: &str = "the server passes no certificates to the GrpcServi
 impl GrpcTransport {
     /// Splits the transport into one that binds no port, and a service for the application's own tonic or axum server.
     ///
-    /// Give the node the address at which that server listens. Mounted nodes and nodes with a port of their own, of any
-    /// release, form one cluster. This needs the Cargo feature `mount`.
+    /// Give the node the address at which that server listens. Mounted nodes and nodes with a port of their own form
+    /// one cluster. This needs the Cargo feature `mount`.
     ///
     /// ```no_run
     /// # async fn run() -> Result<(), Box<dyn std::error::Error>> {
