@@ -43,7 +43,7 @@ impl Hello {
     /// Returns a valid `Hello`.
     pub fn decent(transport: &dyn Transport, node: u64) -> Self {
         Self {
-            version: 1,
+            version: wire::VERSION,
             cluster_name: "dchan".into(),
             cluster: None,
             transport: transport.name().into(),
@@ -73,7 +73,7 @@ impl Adversary {
     /// # Panics
     ///
     /// If no connection can be established, or the answer times out.
-    #[expect(clippy::result_large_err, reason = "the signature is released")]
+    #[expect(clippy::result_large_err, reason = "it is returned once for a connection")]
     pub async fn meet(
         transport: &dyn Transport,
         to: &Addr,
@@ -87,7 +87,7 @@ impl Adversary {
     /// # Panics
     ///
     /// If the answer times out.
-    #[expect(clippy::result_large_err, reason = "the signature is released")]
+    #[expect(clippy::result_large_err, reason = "it is returned once for a connection")]
     pub async fn meet_in(
         connection: Connection,
         hello: Hello,
@@ -250,7 +250,7 @@ async fn send(sink: &Sink, mut batch: FrameBatch) -> bool {
 }
 
 async fn beat(sink: Sink) {
-    let payload = wire::encode(&Control::Beat { sent: 0, echo: None, version: 0 });
+    let payload = wire::encode(&Control::Beat { sent: 0, echo: None, version: 0, is_idle: false });
     loop {
         let mut batch = FrameBatch::new();
         batch.push(Frame::new(LaneId(wire::CONTROL), payload.clone().into()));

@@ -3,6 +3,9 @@
 
 use serde::{Deserialize, Serialize};
 
+/// The wire version.
+pub const VERSION: u16 = 2;
+
 /// The lane of control messages.
 pub const CONTROL: u64 = 0;
 /// The lane of requests and responses.
@@ -27,6 +30,8 @@ pub enum Control {
         echo: Option<(u64, u64)>,
         /// The version of the sender's view.
         version: u64,
+        /// No channel uses the connection.
+        is_idle: bool,
     },
     /// The number of bytes received on data lanes.
     Received(u64),
@@ -58,6 +63,49 @@ pub enum Control {
     NotFound(u64),
     /// Announces the end of the connection.
     Bye,
+    /// The outcomes of jobs at a worker.
+    Report(Report),
+    /// The answer to a [`Report`].
+    ReportAck {
+        /// The lane.
+        lane: u64,
+        /// The number of the report.
+        number: u64,
+        /// Whether its outcomes count.
+        counted: bool,
+    },
+    /// A lane, and the kind of its receiver. It can share a frame with the lane's credit.
+    Kind(u64, ReceiverKind),
+}
+
+/// The outcomes of the jobs of one lane.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[allow(missing_docs, reason = "dchan-core/src/wire has them")]
+pub struct Report {
+    pub lane: u64,
+    pub number: u64,
+    pub done: Vec<(u64, u64)>,
+    pub nacked: Vec<(u64, NackReason)>,
+}
+
+/// Why a job is not done.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[allow(missing_docs, reason = "dchan-core/src/wire has them")]
+pub enum NackReason {
+    Returned,
+    Failed(String),
+    Refused(String),
+    Undecodable,
+    Later(String, u64),
+}
+
+/// The kind of a receiver, which decides which broadcasts it gets.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[allow(missing_docs, reason = "dchan-core/src/wire has them")]
+pub enum ReceiverKind {
+    Plain,
+    Worker,
+    MayMiss,
 }
 
 /// A node's identity in the handshake.
@@ -187,7 +235,7 @@ pub fn request(number: u64, kind: u8, part: &[u8]) -> Vec<u8> {
 ///
 /// If the value cannot be encoded.
 pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
-    postcard::to_stdvec(value).expect("a value that can be encoded")
+    postcard::to_vec(value).expect("a value that can be encoded")
 }
 
 /// Decodes the control messages of a frame, up to the first malformed one.

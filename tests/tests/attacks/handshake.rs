@@ -35,7 +35,7 @@ async fn strangers_hear_what_does_not_fit(cluster: Arc<Cluster>) {
     let cases = [
         (
             Hello { version: 7, ..decent.clone() },
-            Refusal::Version { ours: 1, theirs: 7 },
+            Refusal::Version { ours: wire::VERSION, theirs: 7 },
             Breach::Version,
         ),
         (
@@ -108,7 +108,7 @@ async fn what_is_no_handshake_ends_it(cluster: Arc<Cluster>) {
     // Another version may have another hello: it is told all the same.
     let alien = [&[0, 9][..], &[0xff; 50]].concat();
     let heard = first_words(&pair, vec![frame(0, alien)]).await;
-    let version = Refusal::Version { ours: 1, theirs: 9 };
+    let version = Refusal::Version { ours: wire::VERSION, theirs: 9 };
     assert!(matches!(&heard[..], [Control::Refuse(told, _)] if *told == version), "{heard:?}");
     pair.sees(Breach::Version, 1).await;
     pair.finish().await;

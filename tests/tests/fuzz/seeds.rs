@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use dchan_conformance::adversary::wire::{
-    self, Attach, Control, Credit, Hello, Refusal, Stamp, Want,
+    self, Attach, Control, Credit, Hello, ReceiverKind, Refusal, Stamp, Want,
 };
 use dchan_core::record;
 use serde::Serialize;
@@ -17,7 +17,6 @@ pub(crate) fn all() -> Vec<Seed> {
     seeds.extend(events().into_iter().map(|events| ("lane_events", events)));
     seeds.extend(parts().into_iter().map(|parts| ("chunk_assembly", parts)));
     seeds.extend(dchan_raft::internal::fuzzing::seeds());
-    seeds.push(("wire", shape()));
     seeds.extend(described().into_iter().map(|message| ("schemas", message)));
     seeds.extend(dchan_raft::internal::fuzzing::group_seeds());
     seeds.extend(dchan::internal::fuzzing::seeds());
@@ -62,18 +61,9 @@ fn described() -> Vec<Vec<u8>> {
         .collect()
 }
 
-/// Of which type a message is: its trace, and as many bytes of the message.
-fn shape() -> Vec<u8> {
-    let names = b"\x0a\x05Named\x0b\x05Named\x03\x04text\x06number\x05bytes";
-    let trace = [&names[..], &[7, 4, 7, 12]].concat();
-    let mut message = vec![3, 3, b't', b'e', b'a', 14, trace.len() as u8 - 7];
-    message.resize(trace.len(), 0);
-    [vec![1, 7, 1], trace, message].concat()
-}
-
 fn hello() -> Hello {
     Hello {
-        version: 1,
+        version: wire::VERSION,
         cluster_name: "dchan".into(),
         cluster: Some(1),
         transport: "memory".into(),
@@ -96,13 +86,14 @@ fn frames() -> Vec<Vec<u8>> {
         Control::Hello(hello()),
         Control::Refuse(Refusal::ClusterName { ours: "a".into(), theirs: "b".into() }, hello()),
         Control::Refuse(Refusal::Name { names: vec!["a".into()], host: "b".into() }, hello()),
-        Control::Beat { sent: 1, echo: Some((2, 3)), version: 4 },
+        Control::Beat { sent: 1, echo: Some((2, 3)), version: 4, is_idle: true },
         Control::Received(1 << 20),
         Control::Credit(credit()),
         Control::Resumed { next_frame: 2, largest: 1 << 20, credit: credit() },
         Control::Reclaim(16),
         Control::Closed { lane: 16, taken: 9, skipped: vec![(2, 2), (3, 1)] },
         Control::Bye,
+        Control::Kind(16, ReceiverKind::MayMiss),
     ];
     let attach = Attach {
         namespace: "orders".into(),
@@ -140,7 +131,7 @@ fn handshakes() -> Vec<Vec<u8>> {
     let mut all = vec![
         words(1, 0, &Control::Hello(hello())),
         words(1, 1, &Control::Hello(hello())),
-        words(1, 0, &Control::Hello(Hello { version: 2, ..hello() })),
+        words(1, 0, &Control::Hello(Hello { version: 1, ..hello() })),
         words(1, 0, &Control::Hello(Hello { cluster_name: "other".into(), ..hello() })),
         words(0, 0, &Control::Welcome(hello())),
         words(0, 1, &Control::Welcome(hello())),
