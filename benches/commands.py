@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Measures the `dchan` command with replicated queues, on loopback."""
+"""Measures the `dchan` command with queues, on loopback."""
 
 import argparse
 import contextlib
@@ -115,7 +115,7 @@ def worker(stack, args):
         pipe.append(rate_in(done.stderr.splitlines()))
         for at_once, measured in rates.items():
             queue = f"jobs-{rep}-{at_once}"
-            cluster.run("push", queue, "--replicated", "--json", input="".join(f"{job}\n" for job in range(args.jobs)))
+            cluster.run("push", queue, "--json", input="".join(f"{job}\n" for job in range(args.jobs)))
             options = ["--keep-running", "--at-once", at_once, "--", *script]
             work = cluster.spawn("work", queue, *options, stderr=subprocess.PIPE, text=True)
             measured.append(rate_in(work.stderr))
@@ -133,7 +133,7 @@ def backlog(stack, args):
         jobs.writelines(f"{job:0100}\n" for job in range(args.jobs))
         jobs.seek(0)
         began = time.monotonic()
-        cluster.run("push", "jobs", "--replicated", stdin=jobs)
+        cluster.run("push", "jobs", stdin=jobs)
     print(f"pushed in {time.monotonic() - began:.1f} s: {cluster.megabytes()} MB")
 
     for _ in range(args.reps):
@@ -141,7 +141,7 @@ def backlog(stack, args):
             cluster.kill(addr)
         for addr in cluster.addrs:
             cluster.start(addr)
-        push = cluster.command("push", "probe", "--replicated")
+        push = cluster.command("push", "probe")
         took = seconds_until("a push", lambda: subprocess.run(push, input=b"x", capture_output=True).returncode == 0)
         if cluster.count("jobs") != args.jobs:
             sys.exit("jobs are missing")

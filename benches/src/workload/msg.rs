@@ -1,3 +1,5 @@
+use std::convert::Infallible;
+
 use anyhow::Context;
 use bytes::{Buf, BufMut};
 use postcard::ser_flavors::Flavor;
@@ -99,20 +101,22 @@ struct Into<'a, B>(&'a mut B);
 
 impl<B: BufMut> Flavor for Into<'_, B> {
     type Output = ();
+    type PushError = Infallible;
+    type FinalizeError = Infallible;
 
     #[inline]
-    fn try_push(&mut self, byte: u8) -> postcard::Result<()> {
+    fn try_push(&mut self, byte: u8) -> Result<(), Infallible> {
         self.0.put_u8(byte);
         Ok(())
     }
 
     #[inline]
-    fn try_extend(&mut self, bytes: &[u8]) -> postcard::Result<()> {
+    fn try_extend(&mut self, bytes: &[u8]) -> Result<(), Infallible> {
         self.0.put_slice(bytes);
         Ok(())
     }
 
-    fn finalize(self) -> postcard::Result<()> {
+    fn finalize(self) -> Result<(), Infallible> {
         Ok(())
     }
 }

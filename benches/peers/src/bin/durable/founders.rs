@@ -1,4 +1,4 @@
-//! Replicated queues of dchan.
+//! The queues of dchan.
 
 use std::{sync::Arc, time::Duration};
 
@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep};
 use crate::{
     certificates::Certificates,
     cluster::{Cluster, Transport},
-    dchan::{join, run_worker, unfinished},
+    dchan::{run_worker, unfinished},
     http,
     job::{Mail, SMALL},
     system::{self, Policy},
@@ -50,7 +50,8 @@ impl Founders {
             builder = builder.http("127.0.0.1:0").http_token(token);
         }
         let pushing = builder.start().await?;
-        let working = join(&pushing).await?;
+        let founders = [pushing.addr().to_string()];
+        let working = Node::builder("127.0.0.1:0").founders(&founders).join().start().await?;
         Ok(Self { pushing, working, producers: Vec::new(), storage: Storage::Here(dir) })
     }
 

@@ -11,7 +11,6 @@ use crate::{
     apalis,
     certificates::Certificates,
     cluster::Transport,
-    dchan,
     founders::Founders,
     http,
     job::SMALL,
@@ -145,8 +144,6 @@ pub(crate) async fn run_until_empty(
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Name {
-    /// A queue on the disk of the process that pushes
-    Dchan,
     /// A classic queue, persistent messages, publisher confirms
     Rabbitmq,
     /// A quorum queue with one member
@@ -155,12 +152,12 @@ pub(crate) enum Name {
     Nats,
     /// A stream with a group of consumers, `appendfsync always`
     Redis,
-    /// A replicated queue whose only founder is in the process that pushes
+    /// A queue of dchan whose only founder is in the process that pushes
     #[value(name = "dchan-1")]
     Dchan1,
     /// The same, with pushes over HTTP
     DchanHttp,
-    /// A replicated queue with three founders
+    /// A queue of dchan with three founders
     #[value(name = "dchan-3")]
     Dchan3,
     /// The same over QUIC
@@ -205,9 +202,7 @@ impl Name {
             | Self::NatsDefault => true,
             Self::Rabbitmq => workload.policy() != Policy::OneAttempt,
             Self::Apalis | Self::ApalisPolling => workload.policy() != Policy::Ordered,
-            Self::Dchan | Self::Redis | Self::Redis3 | Self::RedisDefault => {
-                workload.policy() == Policy::Plain
-            }
+            Self::Redis | Self::Redis3 | Self::RedisDefault => workload.policy() == Policy::Plain,
             // Each push needs a connection of its own.
             Self::DchanHttp => matches!(
                 workload,
@@ -225,10 +220,8 @@ impl Name {
         let missing =
             |server| (!is_on_path(server)).then(|| format!("there is no {server} on the PATH"));
         match self {
-            Self::Dchan | Self::Dchan1 | Self::DchanHttp if needs_tls => {
-                Some("it is not set up for TLS".into())
-            }
-            Self::Dchan | Self::Dchan1 | Self::DchanHttp => None,
+            Self::Dchan1 | Self::DchanHttp if needs_tls => Some("it is not set up for TLS".into()),
+            Self::Dchan1 | Self::DchanHttp => None,
             Self::Dchan3 | Self::DchanQuic | Self::DchanSubscribed => None,
             Self::Rabbitmq | Self::RabbitmqQuorum | Self::Rabbitmq3 => RabbitMqServer::lacks(),
             Self::Nats | Self::Nats3 | Self::NatsDefault => missing(nats::SERVER),
@@ -241,7 +234,6 @@ impl Name {
 
     pub(crate) async fn start(self, tls: Option<&Certificates>) -> anyhow::Result<Box<dyn System>> {
         Ok(match self {
-            Self::Dchan => Box::new(dchan::Home::start().await?),
             Self::Rabbitmq => Box::new(rabbitmq::Broker::start("classic", 1, tls).await?),
             Self::RabbitmqQuorum => Box::new(rabbitmq::Broker::start("quorum", 1, tls).await?),
             Self::Rabbitmq3 => Box::new(rabbitmq::Broker::start("quorum", 3, tls).await?),
