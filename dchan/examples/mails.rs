@@ -1,4 +1,4 @@
-//! A web server that pushes emails to a replicated queue and responds immediately. Each email stays
+//! A web server that pushes emails to a queue and responds immediately. Each email stays
 //! on disk until a worker has sent it:
 //!
 //! ```sh

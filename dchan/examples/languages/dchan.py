@@ -85,7 +85,7 @@ def work(handler: Callable[[Job], object]) -> None:
 
 
 def push(queue_name: str, value: object, *, key: str | None = None, **options: object) -> str:
-    """Adds a job to a replicated queue, and returns its id once the job is fsynced.
+    """Adds a job to a queue, and returns its id once the job is fsynced.
 
     A fault of the network or the cluster is retried for half a minute or more, which adds at most one job. With a `key` of
     your own, a repeated call adds none either, until 5 minutes after the job is over, or as `remember` says. The options
