@@ -24,16 +24,6 @@ pub struct Config {
     /// The seed for all random choices, such as backoff jitter and the first receiver that each sender uses. Random by
     /// default. Ids are unique whatever the seed is.
     pub seed: u64,
-    /// Whether this node matches the fields of messages, jobs, requests and answers by name only when the sender's type
-    /// differs from the receiver's (schema evolution). Default `false`.
-    ///
-    /// With `false`, a field whose name the receiver does not know is matched by position, with a warning, provided
-    /// that all fields have kept their positions and kinds. A renamed field therefore keeps its value, but a field that
-    /// was replaced by an unrelated one is mistaken for a renamed field.
-    ///
-    /// With `true`, such a field counts as removed, and a renamed field needs `#[serde(alias)]`. The node also rejects
-    /// messages that a node of version 0.3 sends without their schema, so upgrade all nodes before you enable this.
-    pub strict_field_names: bool,
 }
 
 /// The intervals and timeouts of a node.
@@ -164,7 +154,6 @@ impl Default for Config {
             limits: Limits::default(),
             broadcasts: Broadcasts::default(),
             seed: environment::unpredictable(),
-            strict_field_names: false,
         }
     }
 }

@@ -186,7 +186,7 @@ impl ReceiverId {
     /// Added instead for the receiver of subjects, which may miss broadcasts and would drop any other message.
     pub(crate) const SUBJECTS: u64 = 3 << 40;
 
-    /// Whether the id says that the receiver may miss broadcasts. The ids of earlier releases never do.
+    /// Whether the id says that the receiver may miss broadcasts.
     pub(crate) fn says_may_miss(self) -> bool {
         self.counter / Self::MAY_MISS == 1 || self.takes_only_broadcasts()
     }

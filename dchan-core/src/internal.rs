@@ -19,7 +19,7 @@ pub use crate::{
     lane::{Attempt, JobOutcome},
     node::{
         BegunJob, EncodedJob, FencedOutcome, FinalCalls, JobState, LentJob, Loan, QueueHost,
-        QueueSender, QueuedJob,
+        QueueSender,
     },
     spans::{OpenSpan, begin_publishing, begin_pushing},
 };

@@ -53,18 +53,13 @@ pub use channel::{
     OwnedPermit, Permit, PermitError, Receipt, ReceiptError, Receiver, RecvError, SendError,
     SendTimeoutError, Sender, TryRecvError, TrySendError, Worker,
 };
-pub use codec::{
-    Misfit, NotStorable, PositionalMatch, StoredMessage, decode, received_as, record, replay,
-};
+pub use codec::{Misfit, NotStorable, StoredMessage, decode, received_as, record, replay};
 pub use config::{Broadcasts, Config, ConfigError, Limits, Times};
 pub use headers::{Headers, HeadersError};
 pub use id::{
     Boot, ClusterId, Incarnation, JobId, LaneId, Namespace, NamespaceError, NodeId, ReceiverId,
     Version,
 };
-// Release 0.3 has these in its public API.
-#[doc(hidden)]
-pub use internal::{JobOutcome, JobState, QueueSender, QueuedJob};
 pub use lane::{Dropped, Ledger};
 pub use log::{Held, LogLimit};
 pub use membership::{

@@ -11,11 +11,9 @@ use tracing::{debug, warn};
 pub use super::fs::sync_dir;
 use super::fs::{self, File};
 
-/// The target of this module's log lines. Users filter by it, so it does not follow the module's path.
-const LOG_TARGET: &str = "dchan_core::internal::files";
 /// The name of the lock file in a locked directory.
 pub const LOCK: &str = "lock";
-/// The length of a lock file's first line, which holds the process id. All releases read exactly this many bytes.
+/// The length of a lock file's first line, which holds the process id.
 const HOLDER_LEN: usize = 20;
 /// The maximum number of bytes that are read from a [note](DirLock::note), which follows that line.
 const MAX_NOTE_LEN: u64 = 256;
@@ -68,7 +66,7 @@ impl DirLock {
         let line = format!("{:<width$}\n", std::process::id(), width = HOLDER_LEN - 1);
         // The id only helps to find the process, so a full disk must not prevent the start.
         if let Err(error) = file.write_at(line.as_bytes(), 0) {
-            debug!(target: LOG_TARGET, %error, ?path, "the lock file does not name this process");
+            debug!(%error, ?path, "the lock file does not name this process");
         }
 
         Ok(Self(file))
@@ -88,8 +86,8 @@ impl DirLock {
         Ok(Some(Self(file)))
     }
 
-    /// Returns the note that an earlier lock holder left. Releases up to 0.3 erase the note when they lock the
-    /// directory, so a note proves that none of them has used the directory since.
+    /// Returns the note that an earlier lock holder left. The directory of a local queue says in it whether its
+    /// watermark was kept up to date.
     pub fn note(&self) -> io::Result<Vec<u8>> {
         self.0.read_up_to(MAX_NOTE_LEN, HOLDER_LEN as u64)
     }
@@ -105,7 +103,7 @@ impl Drop for DirLock {
     fn drop(&mut self) {
         // Closing the file is not enough, because a child process that is being spawned holds a copy of the descriptor.
         if let Err(error) = self.0.unlock() {
-            warn!(target: LOG_TARGET, %error, "a directory may stay locked until this process ends");
+            warn!(%error, "a directory may stay locked until this process ends");
         }
     }
 }

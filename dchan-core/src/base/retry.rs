@@ -56,7 +56,7 @@ pub enum Retry {
 }
 
 impl RetryPolicy {
-    /// The highest limit on attempts for senders and local queues, which send the count to workers in four bits.
+    /// The highest limit on attempts for senders, which send the count to workers in four bits.
     pub const MAX_ATTEMPTS: u32 = 15;
 
     /// Returns whether a failure uses up an attempt. `attempts` includes that attempt.

@@ -1,8 +1,7 @@
 //! Gives each server of a node a lane for its answers, so that services do not hold up each other (protocol rule 34).
 //!
-//! The lanes from this node to a calling process are numbered. Lane 0 is the *common* lane. It carries notifications,
-//! the answers of node services, and all answers to nodes without the feature `MANY_PEERS`. A lane is opened by its first
-//! message.
+//! The lanes from this node to a calling process are numbered. Lane 0 is the *common* lane. It carries notifications
+//! and the answers of node services. A lane is opened by its first message.
 
 use std::sync::Arc;
 
@@ -11,7 +10,7 @@ use parking_lot::Mutex;
 use crate::config::SizeLimit;
 
 /// The most lanes in which a node sends to one receiver for answers, including the common one. Receivers rely on this
-/// number, so it must not grow without a new feature.
+/// number, so it is a part of the protocol.
 pub(super) const LANES_OF_NODE: usize = 16;
 
 /// One of the lanes from this node to the receivers for answers of any process.
@@ -29,10 +28,6 @@ impl AnswerLane {
     /// Returns the common lane to the receiver for answers with this limit.
     pub(super) const fn common(limit: SizeLimit) -> Self {
         Self { limit, number: 0 }
-    }
-
-    pub(super) fn is_common(self) -> bool {
-        self.number == 0
     }
 }
 

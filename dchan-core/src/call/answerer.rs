@@ -11,7 +11,7 @@ use super::{
     Calls,
     answer_lanes::{AnswerLane, LaneLease},
     calls::{Answer, AnswerValue},
-    envelope::{NoBody, Response, Status, size_limit_of},
+    envelope::{Response, Status, size_limit_of},
     error::reason_of,
 };
 use crate::{
@@ -19,7 +19,7 @@ use crate::{
     base::Erased,
     lane::EncodeFault,
     router::{Outgoing, Router, Unassigned},
-    wire::{Features, Flags},
+    wire::Flags,
 };
 
 /// The largest answer that may use the common lane while its own is being opened. Larger ones could hold up others.
@@ -90,7 +90,7 @@ impl Answerer {
                 let value = body.map(|value| Box::new(value) as Box<dyn AnswerValue>);
                 Answer::Local(status, value)
             };
-            self.calls.waiting.answer(caller.id, make_answer, None);
+            self.calls.waiting.answer(caller.id, make_answer);
             return;
         }
 
@@ -165,16 +165,12 @@ impl Answerer {
         drop(message);
         self.warn(node, &fault);
 
-        if let EncodeFault::TooLarge { len, max } = fault
-            && self.calls.peers.has_feature(node, process, Features::MANY_PEERS)
-        {
-            let status = Status::TooLarge { len, max };
-            let response = Response::<NoBody> { id, status, body: None };
-            let _gone = self.calls.tell(node, process, self.lane, response, deadline).await;
-        } else {
-            let response = Response::<()> { id, status: Status::Unencodable, body: None };
-            let _gone = self.calls.tell(node, process, self.lane, response, deadline).await;
-        }
+        let status = match fault {
+            EncodeFault::TooLarge { len, max } => Status::TooLarge { len, max },
+            EncodeFault::Encode(_) => Status::Unencodable,
+        };
+        let response = Response::<()> { id, status, body: None };
+        let _gone = self.calls.tell(node, process, self.lane, response, deadline).await;
     }
 
     /// Logs why an answer cannot be sent, at most once in each [interval](WARNING_INTERVAL).

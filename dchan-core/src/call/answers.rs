@@ -10,7 +10,7 @@ use std::{
 
 use bytes::Bytes;
 
-use super::{Calls, envelope::EncodedResponse, waiting::UnverifiedType};
+use super::{Calls, envelope::EncodedResponse};
 use crate::{
     inbox::{Batch, Body, Inbox, Next},
     lane::{Meta, Volume},
@@ -85,7 +85,7 @@ impl Wake for AnswerReceiver {
     }
 }
 
-/// Strips the headers from an answer. Current nodes send no headers with answers.
+/// Strips the headers from an answer. A correct node sends none.
 fn without_headers(mut flags: Flags, mut message: Bytes) -> Bytes {
     Meta::detach(&mut flags, &mut message);
     message
@@ -106,21 +106,14 @@ fn deliver(calls: &Calls, batch: Batch) {
 
     // A type that is known to be compatible needs no further checks, and its messages are read like those without one.
     let announced_type = batch.announced_type.filter(|announced_type| !announced_type.fits());
-    for (message, number) in messages.iter().zip(batch.first..) {
+    for message in &messages {
         let response = match &announced_type {
             Some(announced_type) => EncodedResponse::read_as(announced_type, message),
             None => EncodedResponse::read(message),
         };
-        let Some(response) = response else {
-            // The status may be one that a later release has added. Such responses are ignored.
-            continue;
-        };
-
-        let unverified = announced_type.as_deref().map(|announced| UnverifiedType {
-            announced,
-            number,
-            message,
-        });
-        calls.on_response(from, response, unverified);
+        // A response whose id or status is damaged belongs to no call.
+        if let Some(response) = response {
+            calls.on_response(from, response);
+        }
     }
 }

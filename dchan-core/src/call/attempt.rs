@@ -10,11 +10,7 @@ use std::{
 
 use tokio::time::Instant;
 
-use super::{
-    CallContext, CallError, Calls, Request,
-    envelope::TimeLeft,
-    waiting::{RejectsType, Waiting},
-};
+use super::{CallContext, CallError, Calls, Request, envelope::TimeLeft, waiting::Waiting};
 use crate::{
     Headers, Namespace,
     lane::{Destination, Meta, ReceiptCell, Target},
@@ -108,7 +104,7 @@ impl CallSettings {
         }
     }
 
-    /// Adds the `tracestate` of the call to the headers of a request. Servers of release 0.3 ignore the header.
+    /// Adds the `tracestate` of the call to the headers of a request.
     #[inline]
     fn add_headers(&self, headers: &mut Headers) {
         if let Some(trace) = &self.trace {
@@ -130,16 +126,14 @@ pub(super) struct OpenRequest<'a> {
 }
 
 impl<'a> OpenRequest<'a> {
-    /// Registers for the answer to a request that the caller sends next. `rejects` checks whether the type of an
-    /// answer is incompatible with the client's.
+    /// Registers for the answer to a request that the caller sends next.
     pub(super) fn new(
         calls: &'a Arc<Calls>,
         router: &'a Arc<Router>,
         settings: &'a CallSettings,
         receipt: Arc<ReceiptCell>,
-        rejects: RejectsType,
     ) -> Self {
-        let waiting = calls.register(settings.deadline, rejects);
+        let waiting = calls.register(settings.deadline);
         Self { calls, router, settings, waiting, receipt, sent: None }
     }
 

@@ -28,7 +28,7 @@ use super::{
     given_up::GivenUp,
     running::Running,
     server_queues::ServerQueues,
-    waiting::{RejectsType, UnverifiedType, Waiting, WaitingCalls},
+    waiting::{Waiting, WaitingCalls},
 };
 use crate::{
     Boot, Namespace, NodeId, ReceiverId,
@@ -38,7 +38,7 @@ use crate::{
     lane::{Encodable, Volume},
     peers::Peers,
     router::{Choice, Outgoing, Router, Unassigned},
-    wire::{Features, Flags},
+    wire::Flags,
 };
 
 /// The capacity of the receiver for answers. Answers are taken as soon as they arrive, so this limits the answers in
@@ -221,22 +221,16 @@ impl Calls {
 
     // ---- calls of this process ----
 
-    /// Registers a new request, whose answer can then arrive until `deadline`. The caller sends the request. `rejects`
-    /// checks whether the type of an answer is incompatible with the client's.
-    pub(super) fn register(&self, deadline: Instant, rejects: RejectsType) -> Waiting {
+    /// Registers a new request, whose answer can then arrive until `deadline`. The caller sends the request.
+    pub(super) fn register(&self, deadline: Instant) -> Waiting {
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
-        self.waiting.add(id, deadline, rejects)
+        self.waiting.add(id, deadline)
     }
 
     /// Handles a response from another process on the node `from`. An answer goes to the call that waits for it. A
     /// [notification](Status) stops the handler of a cancelled call, releases a kept sender, or reports a lost sender
-    /// to a receiver. `unverified` is the type of an answer, unless that is known to be compatible.
-    pub(super) fn on_response(
-        &self,
-        from: NodeId,
-        response: EncodedResponse,
-        unverified: Option<UnverifiedType<'_>>,
-    ) {
+    /// to a receiver.
+    pub(super) fn on_response(&self, from: NodeId, response: EncodedResponse) {
         let EncodedResponse { id, status, body, announced_type } = response;
         match status {
             Status::Cancelled => self.running.cancel((from, id)),
@@ -244,14 +238,14 @@ impl Calls {
             Status::SenderLost => self.on_sender_lost(from, id),
             // There is no body whose type could be wrong.
             Status::TooLarge { .. } => {
-                self.waiting.answer(id, || Answer::Encoded(status, body), None);
+                self.waiting.answer(id, || Answer::Encoded(status, body));
             }
             Status::Answered | Status::Panicked | Status::Unencodable => {
                 let make_answer = || match announced_type {
                     Some(announced_type) => Answer::Announced(status, body, announced_type),
                     None => Answer::Encoded(status, body),
                 };
-                self.waiting.answer(id, make_answer, unverified);
+                self.waiting.answer(id, make_answer);
             }
         }
     }
@@ -441,30 +435,15 @@ impl Calls {
         }
     }
 
-    /// Returns the router of a lane to the answer receiver of a process, or of the common lane if the process supports
-    /// no other. Creates one if there is none with a lane. Returns `None` instead of creating one if the node is
-    /// stopping, because the shutdown would wait for its lane in vain.
+    /// Returns the router of a lane to the answer receiver of a process. Creates one if there is none with a lane.
+    /// Returns `None` instead of creating one if the node is stopping, because the shutdown would wait for its lane in
+    /// vain.
     pub(super) fn router_to(
         &self,
         node: NodeId,
         process: Boot,
         lane: AnswerLane,
     ) -> Option<Arc<Router>> {
-        if let Some(router) = self.routers.lock().get(&(process, lane))
-            && router.has_lanes()
-        {
-            return Some(router.clone());
-        }
-
-        if lane.is_common() || self.peers.has_feature(node, process, Features::MANY_PEERS) {
-            self.open_router(node, process, lane)
-        } else {
-            self.router_to(node, process, AnswerLane::common(lane.limit))
-        }
-    }
-
-    /// Creates the router of a lane, unless another thread has just done so or the node is stopping.
-    fn open_router(&self, node: NodeId, process: Boot, lane: AnswerLane) -> Option<Arc<Router>> {
         let mut routers = self.routers.lock();
         if let Some(router) = routers.get(&(process, lane))
             && router.has_lanes()
@@ -511,9 +490,8 @@ impl Answer {
                 (status, slot.flatten())
             }
             Self::Announced(status, response, announced_type) => {
-                let matching = host.field_matching();
                 let decoded = channel::decode_by(host, || {
-                    announced_type.decode_answer::<Response<T>>(&response, service, matching)
+                    announced_type.decode_answer::<Response<T>>(&response)
                 });
                 match decoded {
                     Ok(response) => (status, response.body),

@@ -25,7 +25,6 @@ use super::{
     given_up::Reporter,
     pending::Options,
     retries::RetryBudget,
-    waiting::rejects,
 };
 use crate::{
     channel::Sender,
@@ -314,7 +313,7 @@ where
     ) -> Result<Resp, CallError> {
         let span = settings.begin_span(self.sender.name());
         let router = self.sender.shared_router();
-        let mut call = OpenRequest::new(&self.calls, router, &settings, receipt, rejects::<Resp>);
+        let mut call = OpenRequest::new(&self.calls, router, &settings, receipt);
 
         let sent = self.send_only(request, &mut call, server).await;
         if let Err(error) = sent {
@@ -373,8 +372,7 @@ where
         accepted_by: &Mutex<Option<Target>>,
     ) -> Result<Resp, CallError> {
         let router = self.sender.shared_router();
-        let mut call =
-            OpenRequest::new(&self.calls, router, settings, new_receipt(), rejects::<Resp>);
+        let mut call = OpenRequest::new(&self.calls, router, settings, new_receipt());
 
         let sent = self.send(request, &call, destination).await?;
         *accepted_by.lock() = Some(sent.target);

@@ -54,9 +54,8 @@ pub enum CallError {
     /// The server expects requests of an incompatible type.
     #[error("the server takes requests of another type")]
     WrongRequest,
-    /// The answer's type is incompatible with the client's, or the answer cannot be encoded. Servers of release 0.7 and
-    /// earlier also report an answer that is [too large](Self::AnswerTooLarge) in this way.
-    #[error("the answer cannot be {}", if *.is_encoded { "decoded: it has another type" } else { "encoded, or is too large" })]
+    /// The answer's type is incompatible with the client's, or the answer cannot be encoded.
+    #[error("the answer cannot be {}", if *.is_encoded { "decoded: it has another type" } else { "encoded" })]
     WrongAnswer {
         /// `true` if the server encoded the answer but the client could not decode it. `false` if the server could not
         /// encode it or it was too large.

@@ -28,10 +28,6 @@ where
 
         let answer = match end {
             Ok(End::Answer(answer)) => answer,
-            Ok(End::WrongType) => {
-                call.on_ended();
-                return Err(CallError::WrongAnswer { is_encoded: true });
-            }
             Ok(End::TimedOut) => {
                 let within = call.settings.within;
                 let may_have_run = call.cancel();

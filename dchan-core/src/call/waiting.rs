@@ -7,14 +7,13 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use serde::de::DeserializeOwned;
 use tokio::{
     sync::{Notify, oneshot},
     time::Instant,
 };
 
-use super::{calls::Answer, envelope::Response};
-use crate::{Timers, inbox::AnnouncedType};
+use super::calls::Answer;
+use crate::Timers;
 
 /// The deadlines of ended calls are purged once the heap has more entries than this, and more than twice as many as
 /// there are waiting calls.
@@ -43,34 +42,12 @@ struct Table {
     next_check: Option<Instant>,
 }
 
-struct WaitingCall {
-    rejects: RejectsType,
-    end: oneshot::Sender<End>,
-}
-
-/// Checks whether a call must reject an answer because the server's type is incompatible with the client's. This is
-/// `rejects` for the type of the client, which the table does not know.
-pub(super) type RejectsType = fn(&UnverifiedType<'_>) -> bool;
-
-/// An answer whose type has not been checked yet.
-pub(super) struct UnverifiedType<'a> {
-    pub(super) announced: &'a AnnouncedType,
-    /// The number of the message in its lane.
-    pub(super) number: u64,
-    pub(super) message: &'a [u8],
-}
-
-/// Returns whether the type of an answer is incompatible with `Resp`, which the client expects. Returns `false` if the
-/// types cannot be compared.
-pub(super) fn rejects<Resp: DeserializeOwned>(answer: &UnverifiedType<'_>) -> bool {
-    answer.announced.rejects::<Response<Resp>>(answer.number, answer.message)
-}
+/// Tells a waiting call how it has ended.
+type WaitingCall = oneshot::Sender<End>;
 
 /// How a call ends, unless its node stops.
 pub(super) enum End {
     Answer(Answer),
-    /// The type of the answer is incompatible with the client's.
-    WrongType,
     /// The deadline has passed.
     TimedOut,
 }
@@ -88,18 +65,12 @@ impl WaitingCalls {
         self.table.lock().calls.len()
     }
 
-    /// Adds the call `id`, which waits until `deadline`. `rejects` checks whether the type of an answer is incompatible
-    /// with the client's.
-    pub(super) fn add(
-        self: &Arc<Self>,
-        id: u64,
-        deadline: Instant,
-        rejects: RejectsType,
-    ) -> Waiting {
+    /// Adds the call `id`, which waits until `deadline`.
+    pub(super) fn add(self: &Arc<Self>, id: u64, deadline: Instant) -> Waiting {
         let (sender, end) = oneshot::channel();
 
         let mut table = self.table.lock();
-        table.insert(id, deadline, WaitingCall { rejects, end: sender });
+        table.insert(id, deadline, sender);
         let is_earlier = table.next_check.is_none_or(|next| deadline < next);
         if is_earlier {
             table.next_check = Some(deadline);
@@ -112,27 +83,13 @@ impl WaitingCalls {
         Waiting { calls: self.clone(), id, end }
     }
 
-    /// Delivers an answer, if the call is still waiting. `unverified` is the answer's type, unless that is known to be
-    /// compatible.
-    pub(super) fn answer(
-        &self,
-        id: u64,
-        make_answer: impl FnOnce() -> Answer,
-        unverified: Option<UnverifiedType<'_>>,
-    ) {
+    /// Delivers an answer, if the call is still waiting.
+    pub(super) fn answer(&self, id: u64, make_answer: impl FnOnce() -> Answer) {
         // The lock ends with this statement, because sending to a call that is gone drops a value of the application.
         let waiting = self.table.lock().calls.remove(&id);
-        let Some(call) = waiting else {
-            return;
-        };
-
-        let is_wrong_type = unverified.is_some_and(|unverified| (call.rejects)(&unverified));
-        let end = if is_wrong_type {
-            End::WrongType
-        } else {
-            End::Answer(make_answer())
-        };
-        let _gone = call.end.send(end);
+        if let Some(call) = waiting {
+            let _gone = call.send(End::Answer(make_answer()));
+        }
     }
 
     /// Ends all calls, because the node is stopping.
@@ -173,7 +130,7 @@ impl WaitingCalls {
             // A full batch may have left expired calls in the table.
             let is_done = expired.len() < MAX_TIMEOUTS_PER_LOCK;
             for call in expired {
-                let _gone = call.end.send(End::TimedOut);
+                let _gone = call.send(End::TimedOut);
             }
             if is_done {
                 return next_deadline;
@@ -242,8 +199,7 @@ mod tests {
     fn calls_end_when_they_are_late() {
         let (calls, began) = (Arc::<WaitingCalls>::default(), Instant::now());
         let after = |secs| began + Duration::from_secs(secs);
-        let mut waiting =
-            [(1, 30), (2, 10), (3, 20)].map(|(id, secs)| calls.add(id, after(secs), rejects::<()>));
+        let mut waiting = [(1, 30), (2, 10), (3, 20)].map(|(id, secs)| calls.add(id, after(secs)));
         let mut search = |now| {
             let next = calls.time_out_calls(after(now));
             let is_late = |call: &mut Waiting| matches!(call.end.try_recv(), Ok(End::TimedOut));
@@ -268,8 +224,8 @@ mod tests {
     async fn a_slow_machine_delays_no_later_call() {
         let (calls, began) = (Arc::<WaitingCalls>::default(), Instant::now());
         let limit = Duration::from_millis(300);
-        let mut first = calls.add(1, began + limit, rejects::<()>);
-        let mut second = calls.add(2, began + 2 * limit, rejects::<()>);
+        let mut first = calls.add(1, began + limit);
+        let mut second = calls.add(2, began + 2 * limit);
         let waker = futures::task::waker(Arc::new(BusyMachine));
         assert!(first.end.poll_unpin(&mut std::task::Context::from_waker(&waker)).is_pending());
         let timers = Timers::default();
@@ -288,9 +244,9 @@ mod tests {
     fn few_deadlines_of_ended_calls_are_kept() {
         let (calls, began) = (Arc::<WaitingCalls>::default(), Instant::now());
         let after = |secs| began + Duration::from_secs(secs);
-        let _waits = calls.add(0, after(5), rejects::<()>);
+        let _waits = calls.add(0, after(5));
         for id in 1..100_000 {
-            drop(calls.add(id, after(10), rejects::<()>));
+            drop(calls.add(id, after(10)));
         }
         assert!(calls.table.lock().deadlines.len() <= PURGE_THRESHOLD + 1);
         assert_eq!(calls.time_out_calls(began), Some(after(5)));

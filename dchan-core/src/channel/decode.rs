@@ -21,7 +21,7 @@ use crate::{
     Headers, Namespace, NodeId,
     codec::{reason_of_failure, schema::DecodeSlot},
     headers::HeaderBlock,
-    inbox::{AnnouncedType, Batch, Body, DecodeError, log_difference, report_renamed},
+    inbox::{AnnouncedType, Batch, Body, DecodeError, log_difference},
     lane::{AccountId, CopyMark, Encodable, ErasedQueue, Meta},
     router::{LocalItem, Values},
     wire::{Flags, Record, RecordCursor, Records},
@@ -34,8 +34,6 @@ const MAX_SPARE_QUEUE_BYTES: usize = 16 * 1024;
 pub(super) struct DecodedBatch {
     pub(super) lane: AccountId,
     pub(super) from: NodeId,
-    /// The number of the first message in its lane.
-    first: u64,
     /// The size of all its messages.
     bytes: u64,
     items: Items,
@@ -70,7 +68,6 @@ pub(super) struct NextRecord<'a> {
 /// Values from this process that are converted by encoding them and decoding them as the receiver's type.
 struct ForeignValues {
     queue: Box<dyn ErasedQueue>,
-    namespace: Namespace,
     /// Whether a message may go back to its sender after it was returned to the application.
     keeps_original: bool,
     /// With `keeps_original`, the originals of the unsettled messages, oldest first, each in a queue of its own.
@@ -139,23 +136,10 @@ impl DecodedBatch {
     /// Prepares a batch from the inbox. This decodes nothing yet, and only decides whether the type of each message
     /// must be checked first. With `settles_on_next`, messages that were returned to the application may still go back
     /// to their sender. `own_values` identifies [`Values`] of the receiver's type.
-    pub(super) fn new(
-        batch: Batch,
-        namespace: &Namespace,
-        settles_on_next: bool,
-        own_values: TypeId,
-    ) -> Self {
-        let Batch { account, from, first, bytes, body, announced_type, .. } = batch;
+    pub(super) fn new(batch: Batch, settles_on_next: bool, own_values: TypeId) -> Self {
+        let Batch { account, from, bytes, body, announced_type, .. } = batch;
 
-        let announced_type = match announced_type {
-            Some(announced) if announced.fits() => None,
-            Some(announced) => Some(announced),
-            // Each copy for a tap carries its schema. Nodes of version 0.3 do not always announce this.
-            None if namespace.tapped().is_some() => {
-                Some(Arc::new(AnnouncedType::with_schema(namespace, from, false)))
-            }
-            None => None,
-        };
+        let announced_type = announced_type.filter(|announced| !announced.fits());
 
         let items = match body {
             Body::Records(records) if announced_type.is_some() => Items::Unverified(records),
@@ -171,14 +155,13 @@ impl DecodedBatch {
             }
             Body::Values(queue) => Items::Foreign(ForeignValues {
                 queue,
-                namespace: namespace.clone(),
                 keeps_original: settles_on_next,
                 originals: Vec::new(),
                 unreadable: None,
             }),
         };
 
-        Self { lane: account, from, first, bytes, items, announced_type, error: None }
+        Self { lane: account, from, bytes, items, announced_type, error: None }
     }
 
     /// Drops what was kept so that the messages removed so far could be put back.
@@ -258,7 +241,6 @@ impl DecodedBatch {
         host: &Arc<dyn HostNode>,
     ) -> Option<Item> {
         let announced_type = self.announced_type.as_deref();
-        let first = self.first;
 
         match &mut self.items {
             Items::Records(records) => {
@@ -285,7 +267,7 @@ impl DecodedBatch {
                 let meta = Meta::detach(&mut flags, &mut body);
                 show_headers(slot, meta.as_deref());
 
-                let decoded = decode_as(slot, announced_type, first, flags, &body, host);
+                let decoded = decode_as(slot, announced_type, flags, &body, host);
                 let is_decoded = decoded.is_ok();
                 if let Err(why) = decoded {
                     self.error = Some(why);
@@ -301,7 +283,7 @@ impl DecodedBatch {
                 show_headers(slot, meta.as_deref());
 
                 let decoded = reassembly.join(&single.pieces, |body| {
-                    decode_as(slot, announced_type, first, flags, body, host)
+                    decode_as(slot, announced_type, flags, body, host)
                 });
                 let is_decoded = decoded.is_ok();
                 if let Err(why) = decoded {
@@ -459,7 +441,7 @@ impl ForeignValues {
     ) -> Option<Item> {
         show_headers(slot, self.queue.meta());
         // The message stays in the queue during the conversion, because user code may panic.
-        let converted = convert(slot, self.queue.first()?, &self.namespace, host);
+        let converted = convert(slot, self.queue.first()?, host);
         let (flags, sent) = self.queue.pop()?;
 
         let is_decoded = converted.is_ok();
@@ -542,18 +524,16 @@ fn meta_of(queue: &dyn ErasedQueue) -> Option<Box<Meta>> {
 }
 
 /// Decodes a message as the receiver's type. `announced_type` is the sender's type, unless that is known to be
-/// compatible. `number` is the number of this message, or of an earlier message of the same type.
+/// compatible.
 pub(super) fn decode_as(
     slot: &mut dyn DecodeSlot,
     announced_type: Option<&AnnouncedType>,
-    number: u64,
     flags: Flags,
     message: &[u8],
     host: &Arc<dyn HostNode>,
 ) -> Result<(), DecodeError> {
     if let Some(announced_type) = announced_type {
-        let matching = host.field_matching();
-        return super::decode_by(host, || announced_type.decode(slot, number, message, matching));
+        return super::decode_by(host, || announced_type.decode(slot, message));
     }
 
     // The lane must announce such a message. Plain postcard would mistake its schema for the value.
@@ -601,20 +581,14 @@ fn why_undecodable(
     }
 }
 
-/// Converts a value from this process to a type that differs from its sender's. `namespace` is the channel, for the
-/// log. `host` opens the senders in the value.
+/// Converts a value from this process to a type that differs from its sender's. `host` opens the senders in the value.
 pub(super) fn convert(
     slot: &mut dyn DecodeSlot,
     value: &dyn Encodable,
-    namespace: &Namespace,
     host: &Arc<dyn HostNode>,
 ) -> Result<(), DecodeError> {
     let described = value.describe().ok_or(DecodeError::Value)?;
-    let matching = host.field_matching();
-    let renamed = super::passed::decode_by(host, || described.decode(slot, matching.allowed()))?;
-
-    let (this_node, _) = host.process();
-    report_renamed(renamed, namespace, this_node, matching);
+    super::passed::decode_by(host, || described.decode(slot))?;
     Ok(())
 }
 
@@ -625,7 +599,7 @@ pub(crate) fn convert_answer<T: DeserializeOwned>(
     host: &Arc<dyn HostNode>,
 ) -> Option<T> {
     let mut converted = None;
-    let result = convert(&mut converted, answer, namespace, host);
+    let result = convert(&mut converted, answer, host);
 
     if let Err(error @ DecodeError::Type(_)) = &result {
         let (this_node, _) = host.process();

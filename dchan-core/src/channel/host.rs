@@ -10,7 +10,6 @@ use super::PassedSender;
 use crate::{
     Boot, NodeId, ReceiverId,
     base::Erased,
-    codec::FieldMatching,
     inbox::{Inbox, Round},
     lane::Passed,
     router::Router,
@@ -50,9 +49,6 @@ pub(crate) trait HostNode: Send + Sync {
 
     /// Returns the id of the node and the boot id of this process.
     fn process(&self) -> (NodeId, Boot);
-
-    /// Returns the node's policy for matching the fields of messages, and its record of matches by position.
-    fn field_matching(&self) -> &FieldMatching;
 
     /// Keeps a sender of a private channel alive while another sender of that channel is in transit in a message.
     /// `receiver` is the channel's receiver and its node.

@@ -63,8 +63,7 @@ use crate::{
 /// | a queue | 15 by default, with backoff | The job stays in the queue as a failed job, with its reason. |
 /// | a [`Sender`](crate::Sender) | one, or [several](crate::OpenSender::attempts) with [`at_least_once`](crate::OpenSender::at_least_once) | The job is dropped, or becomes a [dead letter](crate::DeadLetter). |
 ///
-/// The *sending node* of a job is the leader of the queues, or else the node that has its local queue or its sender.
-/// `docs/internals/old-nodes.md` says what differs if that node runs release 0.3 or earlier.
+/// The *sending node* of a job is the leader of the queues, or else the node that has its sender.
 ///
 /// A job is *settled* once it is dropped or consumed by one of its methods. A job keeps its node running.
 #[must_use = "a job that is dropped is not done"]
@@ -234,12 +233,9 @@ impl<T: Send + 'static> Job<T> {
     ///
     /// This method is cancel safe.
     pub fn cancelled(&self) -> impl Future<Output = ()> + Send + use<T> {
-        // Only the jobs of replicated queues have a fence, which is the token of their leader. A cancellation names one
-        // loan (one hand-out of a job to a worker), by the job's id and the loan's stamp.
-        let stamp = match &self.meta {
-            Some(meta) if meta.fence.is_some() => meta.queued.stamp(),
-            _ => None,
-        };
+        // Only the jobs of queues can be cancelled. A cancellation names one loan (one hand-out of a job to a worker), by
+        // the job's id and the loan's stamp.
+        let stamp = self.meta.as_ref().and_then(|meta| Some(meta.loan?.stamp));
         let watched = stamp.and_then(|stamp| {
             let loan = (self.id, stamp);
             let cancelled = self.worker().inbox.read(|core| core.cancelled_jobs())?;
@@ -304,7 +300,7 @@ impl<T: Send + 'static> Job<T> {
     }
 
     /// Returns the queue, group and topic of a job, the time of its push, and whether this attempt is its last. Returns
-    /// `None` unless the job comes from a replicated queue whose leader runs dchan 0.5 or later.
+    /// `None` unless the job comes from a queue.
     ///
     /// Call it as `Job::info(&job)`. A method would hide one of the message with the same name.
     pub fn info(job: &Self) -> Option<JobInfo> {
@@ -550,7 +546,7 @@ impl<T: DeserializeOwned + Send + 'static> Job<T> {
         let mut copy = None;
         let converted = catch_panic(|| {
             let original = queue.first().ok_or(DecodeError::Value)?;
-            convert(&mut copy, original, &shared.inbox.namespace, &shared.node)
+            convert(&mut copy, original, &shared.node)
         });
 
         let Values(values) = Values::<T>::of_mut(&mut **queue)?;
@@ -565,15 +561,14 @@ impl<T: DeserializeOwned + Send + 'static> Job<T> {
         arrived: Arrived,
         reassembly: &mut ReassemblyBuffer,
     ) -> Option<Self> {
-        let Arrived { id, first_id, from, flags, body, is_local, announced_type, .. } = arrived;
+        let Arrived { id, first_id, from, flags, body, is_local, announced_type } = arrived;
         let announced_type = announced_type.as_deref();
         let channel = &shared.inbox.namespace;
 
         // Each kind of body puts its message into `value`, and keeps what a sender in this process would need back.
         let mut value = None;
-        let mut decode = |body: &[u8]| {
-            decode_as(&mut value, announced_type, id.number, flags, body, &shared.node)
-        };
+        let mut decode =
+            |body: &[u8]| decode_as(&mut value, announced_type, flags, body, &shared.node);
         let (decoded, meta, return_parts) = match body {
             JobBody::Record(body, meta) => {
                 let decoded = catch_panic(|| decode(&body));
@@ -596,9 +591,7 @@ impl<T: DeserializeOwned + Send + 'static> Job<T> {
                 } else {
                     // The sender uses a different Rust type, which may still have a compatible encoding.
                     let converted = match queue.first() {
-                        Some(sent) => {
-                            catch_panic(|| convert(&mut value, sent, channel, &shared.node))
-                        }
+                        Some(sent) => catch_panic(|| convert(&mut value, sent, &shared.node)),
                         None => Err(DecodeError::Value),
                     };
                     let meta = queue.meta().cloned().map(Box::new);

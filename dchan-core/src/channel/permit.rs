@@ -77,8 +77,7 @@ impl<'a, T: Serialize + Send + 'static> Permit<'a, T> {
     /// Adds a header to the message, replacing any earlier header with the same key.
     ///
     /// A header is a string that the receiver looks up by its key. Headers stay with the message until it is taken,
-    /// both within a process and between nodes, across retries, and in a [dead letter](crate::DeadLetter). Nodes older
-    /// than version 0.3 receive the message without its headers.
+    /// both within a process and between nodes, across retries, and in a [dead letter](crate::DeadLetter).
     ///
     /// [`send`](Self::send) returns an error unless the headers follow these rules:
     ///

@@ -435,8 +435,7 @@ impl<T> Delivery<T> {
 
     /// Returns the headers that the sender set, including the [trace context](crate::in_trace) of the message.
     ///
-    /// The headers are empty if the sending or the receiving node is older than version 0.3. See also
-    /// [`Permit::header`](crate::Permit::header).
+    /// See also [`Permit::header`](crate::Permit::header).
     pub fn headers(&self) -> &Headers {
         &self.headers
     }

@@ -250,10 +250,7 @@ impl<T: DeserializeOwned + Send + 'static> Worker<T> {
         // The application may block its thread with these jobs, so the watchdog for blocked threads must be alert.
         on_delivery();
 
-        // A job from a node of release 0.1 may be acknowledged already. It cannot go back to its sender, so it must
-        // begin at once.
-        let may_wait = self.ready.front().is_some_and(|job| !job.is_taken);
-        if self.max_ready == 1 && may_wait {
+        if self.max_ready == 1 && !self.ready.is_empty() {
             // The job may block this thread, so first yield to the tasks that were woken here, such as the writer of a
             // connection. Other threads cannot steal the most recently woken task from tokio's LIFO slot. The job stays
             // in `ready` for the next poll.

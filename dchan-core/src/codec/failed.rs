@@ -7,6 +7,8 @@ use std::{cell::Cell, fmt::Display};
 
 use serde::de::{Expected, Unexpected};
 
+use super::ReadError;
+
 thread_local! {
     /// The text of the last error that a `Serialize` or `Deserialize` has created on this thread.
     static REASON: Cell<Option<String>> = const { Cell::new(None) };
@@ -60,9 +62,9 @@ impl serde::de::Error for Failed {
     }
 }
 
-impl From<postcard::Error> for Failed {
+impl From<ReadError> for Failed {
     #[inline]
-    fn from(_: postcard::Error) -> Self {
+    fn from(_: ReadError) -> Self {
         Self
     }
 }

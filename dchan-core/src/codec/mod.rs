@@ -3,7 +3,7 @@
 //! On its own, postcard follows a recursive type as deep as the input dictates, which can overflow the stack and abort
 //! the process. This module stops at [`MAX_DEPTH`].
 //!
-//! The codec uses five similar terms for different things:
+//! The codec uses four similar terms for different things:
 //!
 //! | Term | Meaning | Sent to peers |
 //! |---|---|---|
@@ -11,10 +11,9 @@
 //! | [path] | A fingerprint of the deserialize calls that the receiver's type makes for a message. | No |
 //! | [schema] | A description of the sender's type, learned from its values. Receivers decode with it. | Yes |
 //! | [names](schema::names) | The self-describing encoding, for types that postcard cannot represent. | Yes |
-//! | [trace](self::trace) | The *type trace*: the type description for nodes of version 0.1 and 0.2. | Yes |
 //!
-//! A type trace has nothing to do with OpenTelemetry traces. *Plain postcard* means decoding with postcard alone,
-//! without a schema. In errors, *here* is the receiver's type, and *there* is the sender's.
+//! *Plain postcard* means decoding with postcard alone, without a schema. In errors, *here* is the receiver's type, and
+//! *there* is the sender's.
 //!
 //! The fingerprints are cache keys. A type may make different serde calls for each value, so the codec reuses what it
 //! has learned from one message only for messages with the same shape (when encoding) or path (when decoding).
@@ -22,21 +21,20 @@
 mod de;
 mod erased;
 mod failed;
-mod matching;
 mod path;
 pub(crate) mod schema;
 mod ser;
 mod shape;
 #[cfg(test)]
 mod tests;
-pub(crate) mod trace;
+
+use std::convert::Infallible;
 
 use failed::Failed;
 pub(crate) use failed::reason_of_failure;
-pub use matching::PositionalMatch;
-pub(crate) use matching::{FieldMatching, Matching};
 pub use schema::{Misfit, NotStorable, StoredMessage, received_as, record, replay};
 
+use postcard::{DeserializerError, SerializerError, UnexpectedEnd, ser_flavors::Flavor};
 use serde::{Serialize, de::DeserializeOwned};
 
 /// The maximum nesting depth of a value. Each struct, enum, option, tuple, list, map and newtype counts as one level.
@@ -48,6 +46,17 @@ const MAX_EMPTY_ELEMENTS: usize = 1024;
 
 /// The maximum number of elements for which a type may allocate memory before they are decoded.
 const MAX_PREALLOCATED_ELEMENTS: usize = 4096;
+
+/// postcard's error when it writes to a [`Buffer`].
+type WriteError = SerializerError<Infallible, Infallible>;
+
+/// postcard's error when it reads from a slice.
+type ReadError = DeserializerError<UnexpectedEnd, Infallible>;
+
+/// An output of postcard that always has room, so that writing needs no checks.
+pub(crate) trait Buffer: Flavor<PushError = Infallible, FinalizeError = Infallible> {}
+
+impl<F: Flavor<PushError = Infallible, FinalizeError = Infallible>> Buffer for F {}
 
 /// Why a value could not be encoded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -68,28 +77,36 @@ pub(crate) enum EncodeError {
     /// The receiver could not decode this value from the postcard encoding. The string gives the reason.
     #[error("{0}, which requires a format with field names")]
     NeedsNames(&'static str),
-    #[error(transparent)]
-    Other(#[from] postcard::Error),
+    #[error("a `Display` in it fails, or writes another text each time")]
+    Display,
 }
 
 impl EncodeError {
     /// Returns whether the value should be encoded with [names](schema::names) instead.
     pub(crate) fn needs_names(&self) -> bool {
-        matches!(
-            self,
-            Self::LeftOut(_)
-                | Self::NeedsNames(_)
-                | Self::Other(postcard::Error::SerializeSeqLengthUnknown)
-        )
+        matches!(self, Self::LeftOut(_) | Self::NeedsNames(_))
     }
 }
 
-/// Encodes a value into the postcard flavor `into`, and returns the flavor's output. Fails if the value is nested too
+impl From<WriteError> for EncodeError {
+    #[cold]
+    fn from(error: WriteError) -> Self {
+        match error {
+            SerializerError::SeqLengthUnknown => {
+                Self::NeedsNames("it has a list or map of unknown length")
+            }
+            // postcard gets only primitive values from this module, and `collect_str` is the only other call that fails.
+            _ => Self::Display,
+        }
+    }
+}
+
+/// Encodes a value into `into`, and returns the output of that. Fails if the value is nested too
 /// deeply, skips a field, or continues to serialize after one of its parts has failed.
 #[inline]
 pub(crate) fn encode<T: Serialize + ?Sized, F>(value: &T, into: F) -> Result<F::Output, EncodeError>
 where
-    F: postcard::ser_flavors::Flavor,
+    F: Buffer,
 {
     encode_shaped(value, into).map(|(output, _)| output)
 }
@@ -101,7 +118,7 @@ pub(crate) fn encode_shaped<T: Serialize + ?Sized, F>(
     into: F,
 ) -> Result<(F::Output, u64), EncodeError>
 where
-    F: postcard::ser_flavors::Flavor,
+    F: Buffer,
 {
     ser::Output::new(into).encode(value)
 }

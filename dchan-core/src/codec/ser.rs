@@ -7,14 +7,18 @@
 //! shape, so the sender need not learn from them again. `schema/learn.rs` must therefore compute the same shapes as
 //! this file does.
 
-use postcard::ser_flavors::Flavor;
+use std::{cell::Cell, fmt};
+
+use postcard::varint::{
+    varint_max, varint_u32, varint_u64, varint_u128, zig_zag_i32, zig_zag_i64, zig_zag_i128,
+};
 use serde::ser::{
     Serialize, SerializeMap, SerializeSeq, SerializeStruct, SerializeStructVariant, SerializeTuple,
     SerializeTupleStruct, SerializeTupleVariant, Serializer,
 };
 
 use super::{
-    EncodeError, Failed, MAX_DEPTH,
+    Buffer, EncodeError, Failed, MAX_DEPTH, WriteError,
     schema::Leaf,
     shape::{self, Sequence, Shape},
 };
@@ -24,14 +28,14 @@ const WRONG_LENGTH: EncodeError =
     EncodeError::NeedsNames("it has a list of another length than it says");
 
 /// The destination of an encoded value.
-pub(super) struct Output<F: Flavor> {
-    postcard: postcard::Serializer<F>,
+pub(super) struct Output<F: Buffer> {
+    buffer: F,
     /// Why a part could not be encoded. The serde calls themselves return only [`Failed`].
     error: Option<EncodeError>,
 }
 
 /// Encodes a value or a part of one, and returns its shape. The output is identical to postcard's.
-pub(super) struct Encoder<'a, F: Flavor> {
+pub(super) struct Encoder<'a, F: Buffer> {
     output: &'a mut Output<F>,
     /// How many more levels may be nested.
     depth: u32,
@@ -39,13 +43,13 @@ pub(super) struct Encoder<'a, F: Flavor> {
 
 /// Encodes the fields of a struct or a tuple. The other `Parts`, in the field `shape`, is the running hash of those
 /// fields.
-pub(super) struct Parts<'a, F: Flavor> {
+pub(super) struct Parts<'a, F: Buffer> {
     encoder: Encoder<'a, F>,
     shape: shape::Parts,
 }
 
 /// The elements of a list or a map.
-pub(super) struct Elements<'a, F: Flavor> {
+pub(super) struct Elements<'a, F: Buffer> {
     encoder: Encoder<'a, F>,
     shape: shape::Parts,
     elements: Sequence,
@@ -55,9 +59,9 @@ pub(super) struct Elements<'a, F: Flavor> {
     left: usize,
 }
 
-impl<F: Flavor> Output<F> {
-    pub(super) fn new(output: F) -> Self {
-        Self { postcard: postcard::Serializer { output }, error: None }
+impl<F: Buffer> Output<F> {
+    pub(super) fn new(buffer: F) -> Self {
+        Self { buffer, error: None }
     }
 
     /// Encodes a whole value. Fails even if the value's `Serialize` ignores the failure of a part, because the receiver
@@ -70,7 +74,10 @@ impl<F: Flavor> Output<F> {
         let encoded = value.serialize(Encoder { output: &mut self, depth: MAX_DEPTH });
 
         match (encoded, self.error) {
-            (Ok(shape), None) => Ok((self.postcard.output.finalize()?, shape.get())),
+            (Ok(shape), None) => {
+                let Ok(output) = self.buffer.finalize();
+                Ok((output, shape.get()))
+            }
             // If no error is recorded, the value's own `Serialize` has failed.
             (_, error) => Err(error.unwrap_or_else(refusal)),
         }
@@ -92,12 +99,12 @@ impl<F: Flavor> Output<F> {
 
     /// Calls postcard's serializer, and records its error if it fails.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    fn put<'a, R>(
-        &'a mut self,
-        write: impl FnOnce(&'a mut postcard::Serializer<F>) -> postcard::Result<R>,
+    fn put(
+        &mut self,
+        write: impl FnOnce(&mut postcard::Serializer<&mut F>) -> Result<(), WriteError>,
     ) -> Result<(), Failed> {
-        match write(&mut self.postcard) {
-            Ok(_) => Ok(()),
+        match write(&mut postcard::Serializer::from_flavor(&mut self.buffer)) {
+            Ok(()) => Ok(()),
             Err(error) => {
                 self.error = Some(error.into());
                 Err(Failed)
@@ -112,7 +119,7 @@ fn refusal() -> EncodeError {
     EncodeError::Refused(Failed::take_reason().unwrap_or_default().into())
 }
 
-impl<'a, F: Flavor> Encoder<'a, F> {
+impl<'a, F: Buffer> Encoder<'a, F> {
     /// Starts a value that contains others. Fails beyond [`MAX_DEPTH`].
     #[cfg_attr(not(debug_assertions), inline(always))]
     fn enter(self) -> Result<Self, Failed> {
@@ -149,7 +156,7 @@ impl<'a, F: Flavor> Encoder<'a, F> {
     }
 }
 
-impl<F: Flavor> Elements<'_, F> {
+impl<F: Buffer> Elements<'_, F> {
     /// Fails if the declared length was wrong. Self-describing formats ignore the length, but postcard relies on it.
     #[cfg_attr(not(debug_assertions), inline(always))]
     fn finish(self) -> Result<Shape, Failed> {
@@ -175,7 +182,34 @@ macro_rules! primitives {
     };
 }
 
-impl<'a, F: Flavor> Serializer for Encoder<'a, F> {
+/// Like `primitives`, for wide integers. postcard would write their bytes one by one, and the buffer of a lane checks its
+/// space for each write. So these methods write all bytes at once.
+macro_rules! varints {
+    ($($name:ident($value:ident: $type:ty) => $leaf:ident, $varint:ident($unsigned:expr);)*) => {
+        $(
+            #[cfg_attr(not(debug_assertions), inline(always))]
+            fn $name(self, $value: $type) -> Result<Shape, Failed> {
+                let mut bytes = [0; varint_max::<$type>()];
+                let Ok(()) = self.output.buffer.try_extend($varint($unsigned, &mut bytes));
+                Ok(const { Shape::leaf(Leaf::$leaf) })
+            }
+        )*
+    };
+}
+
+/// Notes whether the `Display` of a value fails. postcard ignores that, and would send the part of the text before it.
+struct CheckedDisplay<'a, T: ?Sized> {
+    value: &'a T,
+    has_failed: Cell<bool>,
+}
+
+impl<T: fmt::Display + ?Sized> fmt::Display for CheckedDisplay<'_, T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.value.fmt(f).inspect_err(|_| self.has_failed.set(true))
+    }
+}
+
+impl<'a, F: Buffer> Serializer for Encoder<'a, F> {
     type Ok = Shape;
     type Error = Failed;
     type SerializeSeq = Elements<'a, F>;
@@ -190,14 +224,8 @@ impl<'a, F: Flavor> Serializer for Encoder<'a, F> {
         serialize_bool(bool) => Bool;
         serialize_i8(i8) => I8;
         serialize_i16(i16) => I16;
-        serialize_i32(i32) => I32;
-        serialize_i64(i64) => I64;
-        serialize_i128(i128) => I128;
         serialize_u8(u8) => U8;
         serialize_u16(u16) => U16;
-        serialize_u32(u32) => U32;
-        serialize_u64(u64) => U64;
-        serialize_u128(u128) => U128;
         serialize_f32(f32) => F32;
         serialize_f64(f64) => F64;
         serialize_char(char) => Char;
@@ -206,14 +234,28 @@ impl<'a, F: Flavor> Serializer for Encoder<'a, F> {
         serialize_unit_struct(&'static str) => Unit;
     }
 
+    varints! {
+        serialize_i32(value: i32) => I32, varint_u32(zig_zag_i32(value));
+        serialize_i64(value: i64) => I64, varint_u64(zig_zag_i64(value));
+        serialize_i128(value: i128) => I128, varint_u128(zig_zag_i128(value));
+        serialize_u32(value: u32) => U32, varint_u32(value);
+        serialize_u64(value: u64) => U64, varint_u64(value);
+        serialize_u128(value: u128) => U128, varint_u128(value);
+    }
+
     #[inline]
     fn serialize_unit(self) -> Result<Shape, Failed> {
         Ok(const { Shape::leaf(Leaf::Unit) })
     }
 
     #[inline]
-    fn collect_str<T: std::fmt::Display + ?Sized>(self, value: &T) -> Result<Shape, Failed> {
-        self.output.put(|to| to.collect_str(value))?;
+    fn collect_str<T: fmt::Display + ?Sized>(self, value: &T) -> Result<Shape, Failed> {
+        let checked = CheckedDisplay { value, has_failed: Cell::new(false) };
+        self.output.put(|to| to.collect_str(&checked))?;
+        if checked.has_failed.get() {
+            return Err(self.output.fail(EncodeError::Display));
+        }
+
         Ok(const { Shape::leaf(Leaf::Str) })
     }
 
@@ -275,13 +317,13 @@ impl<'a, F: Flavor> Serializer for Encoder<'a, F> {
 
     #[inline]
     fn serialize_seq(self, len: Option<usize>) -> Result<Elements<'a, F>, Failed> {
-        self.output.put(|to| to.serialize_seq(len))?;
+        self.output.put(|to| to.serialize_seq(len).map(drop))?;
         self.elements(shape::Parts::LIST, len)
     }
 
     #[inline]
     fn serialize_map(self, len: Option<usize>) -> Result<Elements<'a, F>, Failed> {
-        self.output.put(|to| to.serialize_map(len))?;
+        self.output.put(|to| to.serialize_map(len).map(drop))?;
         self.elements(shape::Parts::MAP, len)
     }
 
@@ -330,7 +372,7 @@ impl<'a, F: Flavor> Serializer for Encoder<'a, F> {
     }
 }
 
-impl<F: Flavor> SerializeSeq for Elements<'_, F> {
+impl<F: Buffer> SerializeSeq for Elements<'_, F> {
     type Ok = Shape;
     type Error = Failed;
 
@@ -348,7 +390,7 @@ impl<F: Flavor> SerializeSeq for Elements<'_, F> {
     }
 }
 
-impl<F: Flavor> SerializeMap for Elements<'_, F> {
+impl<F: Buffer> SerializeMap for Elements<'_, F> {
     type Ok = Shape;
     type Error = Failed;
 
@@ -376,7 +418,7 @@ impl<F: Flavor> SerializeMap for Elements<'_, F> {
 macro_rules! parts {
     ($($part:ident: $name:ident;)*) => {
         $(
-            impl<F: Flavor> $part for Parts<'_, F> {
+            impl<F: Buffer> $part for Parts<'_, F> {
                 type Ok = Shape;
                 type Error = Failed;
 
@@ -400,7 +442,7 @@ macro_rules! parts {
 macro_rules! named_parts {
     ($($part:ident)*) => {
         $(
-            impl<F: Flavor> $part for Parts<'_, F> {
+            impl<F: Buffer> $part for Parts<'_, F> {
                 type Ok = Shape;
                 type Error = Failed;
 

@@ -28,7 +28,7 @@ struct Through(Option<Box<Through>>);
 struct Nothing;
 
 fn encoded<T: Serialize>(value: &T) -> Result<Vec<u8>, EncodeError> {
-    encode(value, postcard::ser_flavors::StdVec::new())
+    encode(value, Vec::new())
 }
 
 fn chain(len: u32) -> Chain {
@@ -40,12 +40,12 @@ fn what_is_too_deep_is_an_error_on_both_sides() {
     // Each element is a struct and an option. The innermost one has an empty option.
     let deepest = chain(MAX_DEPTH / 2 - 1);
     let bytes = encoded(&deepest).unwrap();
-    assert_eq!(bytes, postcard::to_stdvec(&deepest).unwrap());
+    assert_eq!(bytes, postcard::to_vec(&deepest).unwrap());
     assert_eq!(decode::<Chain>(&bytes), Some(deepest));
     let deeper = chain(MAX_DEPTH / 2);
     let error = encoded(&deeper).unwrap_err();
     assert_eq!(error.to_string(), "it is nested more than 128 deep");
-    assert_eq!(decode::<Chain>(&postcard::to_stdvec(&deeper).unwrap()), None);
+    assert_eq!(decode::<Chain>(&postcard::to_vec(&deeper).unwrap()), None);
 }
 
 /// Formats with field names can leave a field out. postcard cannot.
@@ -70,6 +70,36 @@ fn a_field_that_is_left_out_is_an_error() {
     assert_eq!(encoded(&order(None)), Err(EncodeError::LeftOut("note")));
     assert_eq!(size(&order(None)), Err(EncodeError::LeftOut("note")));
     encoded(&Flat { order: order(Some(3)) }).unwrap_err();
+}
+
+#[test]
+fn a_text_whose_display_fails_is_not_sent_in_part() {
+    struct Broken;
+
+    impl std::fmt::Display for Broken {
+        fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+            f.write_str("the start")?;
+            Err(std::fmt::Error)
+        }
+    }
+
+    impl Serialize for Broken {
+        fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+            serializer.collect_str(self)
+        }
+    }
+
+    assert_eq!(encode(&Broken, Vec::new()), Err(EncodeError::Display));
+}
+
+#[test]
+fn integers_of_each_length_have_the_bytes_of_postcard() {
+    for bit in 0..u128::BITS {
+        for wide in [1u128 << bit, (1 << bit) - 1, !(1 << bit)] {
+            let all = (wide, wide as i128, wide as u64, wide as i64, wide as u32, wide as i32);
+            assert_eq!(encode(&all, Vec::new()).unwrap(), postcard::to_vec(&all).unwrap());
+        }
+    }
 }
 
 #[test]
@@ -99,7 +129,7 @@ fn no_bytes_use_up_the_stack() {
 
 #[test]
 fn no_list_is_longer_than_its_bytes() {
-    let many = postcard::to_stdvec(&u64::MAX).unwrap();
+    let many = postcard::to_vec(&u64::MAX).unwrap();
     assert_eq!(decode::<Vec<()>>(&many), None);
     assert_eq!(decode::<Vec<Nothing>>(&many), None);
     assert_eq!(decode::<HashMap<(), ()>>(&many), None);
@@ -113,7 +143,7 @@ fn no_list_is_longer_than_its_bytes() {
 #[test]
 fn what_is_announced_sets_nothing_aside() {
     // This map allocates memory for all announced elements, which would abort the process.
-    let endless = postcard::to_stdvec(&(1u64 << 56)).unwrap();
+    let endless = postcard::to_vec(&(1u64 << 56)).unwrap();
     assert_eq!(decode::<imbl::OrdMap<String, String>>(&endless), None);
     let many: imbl::OrdMap<u32, ()> = (0..9000u32).map(|at| (at, ())).collect();
     assert_eq!(decode(&encoded(&many).unwrap()), Some(many));
@@ -155,7 +185,7 @@ proptest! {
     #[test]
     fn it_is_postcard(zoo in zoo()) {
         let encoded = encoded(&zoo).unwrap();
-        prop_assert_eq!(&encoded, &postcard::to_stdvec(&zoo).unwrap());
+        prop_assert_eq!(&encoded, &postcard::to_vec(&zoo).unwrap());
         prop_assert_eq!(decode::<Zoo>(&encoded), Some(zoo));
     }
 }

@@ -121,9 +121,7 @@ fn value(bytes: &[u8]) {
     let Some(value) = codec::decode::<Value>(bytes) else {
         return;
     };
-    let encode = |value: &Value| {
-        codec::encode(value, postcard::ser_flavors::StdVec::new()).expect("as deep as it came")
-    };
+    let encode = |value: &Value| codec::encode(value, Vec::new()).expect("as deep as it came");
     let again = encode(&value);
     // Integers may be encoded with more bytes than necessary.
     assert!(again.len() <= bytes.len());

@@ -13,8 +13,8 @@ use crate::{
     inbox::{AckUrgency, Batch, Body, Core, InPlace, Inbox, LostSender, Next, Source, Upstream},
     lane::{AccountId, Epoch, LaneFault, Outbound, Volume},
     wire::{
-        CHUNK, Chunk, Closed, Credit, DataHeader, Flags, HEADER, LaneFrame, MessageType,
-        RECORD_HEADER, ReceiverKind, Report, Resumed, Skipped, Want, put_record_header,
+        CHUNK, Chunk, Closed, Credit, DataHeader, Flags, HEADER, LaneFrame, RECORD_HEADER,
+        ReceiverKind, Report, Resumed, Skipped, TypeSchema, Want, put_record_header,
     },
 };
 
@@ -72,11 +72,7 @@ impl Upstream for Nobody {
     fn send_credit(&self, _: Epoch, _: LaneId) {}
     fn piggyback_credit(&self, _: Epoch, _: LaneId) {}
     fn stop(&self, _: Epoch, _: LaneId) {}
-    fn settles_by_number(&self, _: Epoch) -> Option<bool> {
-        None
-    }
     fn report(&self, _: Epoch, _: Report) {}
-    fn not_found(&self, _: Epoch, _: LaneId) {}
     fn closed(&self, _: Epoch, _: Closed) {}
     fn done_late(&self, _: Epoch, _: LaneId, _: &RangeSet<u64>) {}
     fn is_late(&self, _: LaneId, _: u64) -> bool {
@@ -224,11 +220,15 @@ impl Receiving {
             _ => {
                 let what = input.byte();
                 match what % 3 {
+                    _ if what >= 250 => {
+                        self.inbox.with(|core| core.on_unknown_type(account, epoch))
+                    }
                     _ if what >= 240 => {
-                        let (number, trace) = (input.byte(), vec![input.byte(); 9].into());
-                        self.inbox.with(|core| {
-                            core.on_message_type(account, epoch, &MessageType { number, trace })
-                        });
+                        let schema = TypeSchema {
+                            number: input.byte(),
+                            update: vec![input.byte(); 9].into(),
+                        };
+                        self.inbox.with(|core| core.on_schema(account, epoch, &schema));
                     }
                     0 => self.inbox.with(|core| core.detach(account)),
                     1 => self.inbox.with(|core| core.on_fin(account, epoch)),

@@ -174,6 +174,5 @@ impl Pair {
 ///
 /// Panics if the value cannot be encoded.
 pub fn encode<T: Serialize>(value: &T, buffer: Vec<u8>) -> Vec<u8> {
-    let into = postcard::ser_flavors::ExtendFlavor::new(buffer);
-    codec::encode(value, into).expect("a value that can be encoded")
+    codec::encode(value, buffer).expect("a value that can be encoded")
 }

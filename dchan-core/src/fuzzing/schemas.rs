@@ -160,7 +160,7 @@ fn receive_all<T: DeserializeOwned + Debug>(schema: &[u8], messages: &[Described
         first.announce(schema).expect("a sound schema");
         let [here, there] = [&received, &first].map(|received| {
             let read = received.decode::<T>(&message.message).expect("it fits");
-            format!("{:?}", read.value)
+            format!("{:?}", read)
         });
         assert_eq!(here, there, "another value than at first");
     }

@@ -8,10 +8,7 @@ use serde::Deserialize;
 use super::check_error;
 use crate::{
     Frame,
-    codec::{
-        schema::{ReceivedType, decode_described},
-        trace::{TypeMatch, compare},
-    },
+    codec::schema::{ReceivedType, decode_described},
     wire::{Control, LaneFrame},
 };
 
@@ -55,13 +52,6 @@ fn lane(payload: Bytes) {
         Ok(frame) => frame,
         Err(error) => return check_error(&error),
     };
-    if let LaneFrame::MessageType(message_type) = &frame {
-        let (trace, message) = message_type.trace.split_at(message_type.trace.len() / 2);
-        if let TypeMatch::Differs(why) | TypeMatch::Renamed(why) = compare::<Value>(trace, message)
-        {
-            assert!(!why.chars().any(char::is_control), "{why:?} breaks the line");
-        }
-    }
     if let LaneFrame::TypeSchema(schema) = &frame {
         let (update, message) = schema.update.split_at(schema.update.len() / 2);
         let received = ReceivedType::default();

@@ -5,7 +5,7 @@
 
 use super::{Entries, Headers, as_text, is_reserved, put_length, take_part};
 
-/// The maximum size of the entries that a peer may send. It exceeds [`Headers::MAX`], because later versions may add
+/// The maximum size of the entries that a peer may send. It exceeds [`Headers::MAX`], because the sending node adds
 /// entries.
 const MAX_BLOCK_BYTES: usize = 2 * Headers::MAX;
 

@@ -33,7 +33,8 @@ pub(crate) use self::{
     work::{Arrived, InboxJobId, JobBody, NextJob, Verdict},
 };
 use super::{
-    Batch, Body, Inbox, LocalSender, Source, StreamEnd, Upstream, announced_type::AnnouncedTypes,
+    Batch, Body, Fence, Inbox, LocalSender, Source, StreamEnd, Upstream,
+    announced_type::AnnouncedTypes,
 };
 use crate::{
     LaneId, NodeId,
@@ -104,8 +105,8 @@ pub(crate) struct Core {
     /// Set for a server that grows with its lanes.
     large_requests: Option<Box<work::LargeRequests>>,
     activity: activity::Activity,
-    /// Remembers the outcomes of jobs that durable queues store. `None` for plain receivers and node services.
-    history: Option<work::OutcomeHistory>,
+    /// The fence of this process, if this is the inbox of a worker. It also remembers the outcomes of fenced jobs.
+    fence: Option<Arc<Fence>>,
 }
 
 /// The receiving end of a lane.
@@ -180,7 +181,6 @@ pub(crate) enum Effect {
     Returned(Arc<dyn LocalSender>, Vec<Batch>),
     Settled(Arc<dyn LocalSender>, Ledger),
     Report(Arc<dyn Upstream>, Epoch, Report),
-    NotFound(Arc<dyn Upstream>, Epoch, LaneId),
     JobSettled {
         sender: Arc<dyn LocalSender>,
         number: u64,
@@ -206,7 +206,6 @@ impl Effect {
             Self::Returned(sender, batches) => sender.returned(batches),
             Self::Settled(sender, ledger) => sender.settled(ledger),
             Self::Report(upstream, epoch, report) => upstream.report(epoch, report),
-            Self::NotFound(upstream, epoch, lane) => upstream.not_found(epoch, lane),
             Self::JobSettled { sender, number, nack, value } => {
                 sender.job_settled(number, nack, value);
             }
@@ -259,7 +258,7 @@ impl Core {
             uncounted: work::Uncounted::default(),
             large_requests: None,
             activity: activity::Activity::default(),
-            history: None,
+            fence: None,
         }
     }
 
@@ -306,17 +305,6 @@ impl Core {
             (true, _) => ReceiverKind::Worker,
             (false, true) => ReceiverKind::MayMiss,
             (false, false) => ReceiverKind::Plain,
-        }
-    }
-
-    /// Announces the kind of receiver to the sending node of a lane, if that node supports it. Does nothing unless
-    /// the lane is attached to connection `epoch`.
-    pub(crate) fn tell_kind(&mut self, account: AccountId, epoch: Epoch) {
-        if let Some(lane) = self.lanes.get(&account)
-            && let Source::Remote { lane: id, upstream, .. } = &lane.source
-            && lane.inbound.is_attached(epoch)
-        {
-            self.effects.push(Effect::Kind(upstream.clone(), epoch, *id, self.kind()));
         }
     }
 

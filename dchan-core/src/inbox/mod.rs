@@ -17,7 +17,6 @@
 mod announced_type;
 mod core;
 mod fence;
-mod finished;
 mod in_place;
 mod missed;
 mod source;
@@ -47,13 +46,12 @@ use crate::{
 
 pub use self::core::FailedAttempt;
 pub(crate) use self::{
-    announced_type::{AnnouncedType, log_difference, report_renamed},
+    announced_type::{AnnouncedType, log_difference},
     core::{
         Arrived, BegunBatch, Core, InboxJobId, JobBody, LostSender, Next, NextJob, Round, State,
         Verdict,
     },
     fence::{Ended, Fence, FencedJob},
-    finished::{AskedJobs, FinishedJobs, QueueOutcomes, StampedJob},
     in_place::InPlace,
     missed::{MissedBroadcasts, StreamEnd},
     source::{AckUrgency, LocalSender, Source, Upstream},

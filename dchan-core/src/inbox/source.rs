@@ -16,8 +16,7 @@ use crate::{
 /// attached to. Where a method takes the lane's last connection instead, the message may be sent on a newer connection,
 /// but never to another process of that node.
 pub(crate) trait Upstream: Send + Sync {
-    /// Announces the kind of a lane's receiver. Does nothing if the peer runs an earlier version, or before its first
-    /// heartbeat on the connection.
+    /// Announces the kind of a lane's receiver.
     fn kind(&self, epoch: Epoch, lane: LaneId, kind: ReceiverKind);
     /// Answers `Attach`.
     fn resumed(&self, epoch: Epoch, resumed: Resumed);
@@ -30,14 +29,8 @@ pub(crate) trait Upstream: Send + Sync {
     fn piggyback_credit(&self, epoch: Epoch, lane: LaneId);
     /// Asks the sending node to send no more messages. `epoch`: the last connection of the lane.
     fn stop(&self, epoch: Epoch, lane: LaneId);
-    /// Whether the sending node settles jobs by number, which means that it understands reports with the outcomes of
-    /// single jobs. `None` if it has not announced its features in this connection yet.
-    fn settles_by_number(&self, epoch: Epoch) -> Option<bool>;
     /// Reports the outcomes of jobs of a lane that is about to be removed.
     fn report(&self, epoch: Epoch, report: Report);
-    /// Gives up a lane whose job has failed and cannot be settled by number: reports the lane as unknown, so that its
-    /// sending node gives the job to another worker. `epoch`: the last connection of the lane.
-    fn not_found(&self, epoch: Epoch, lane: LaneId);
     /// Reports the end of the lane, and keeps that until the sending node confirms it. `epoch`: the last connection of
     /// the lane.
     fn closed(&self, epoch: Epoch, closed: Closed);

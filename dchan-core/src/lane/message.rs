@@ -23,7 +23,7 @@ pub(crate) use self::{
     destination::Destination,
     job_outcomes::JobOutcomes,
     key::{Key, SettledKeys},
-    meta::{Meta, Queued},
+    meta::{LoanMark, Meta},
     receipt::{Outcome, Passed, PassedObjects, ReceiptCell, Target},
 };
 use crate::{
@@ -93,9 +93,8 @@ impl Message {
     pub(crate) fn size(&self) -> u64 {
         match &self.content {
             Content::Value(value) => value.size(),
-            Content::Encoded { pieces, encoding } => {
-                let with_schema = pieces.iter().chain(encoding.schema());
-                let len: u64 = with_schema.map(|piece| piece.len() as u64).sum();
+            Content::Encoded { pieces, .. } => {
+                let len: u64 = pieces.iter().map(|piece| piece.len() as u64).sum();
                 self.meta.headers_size() + len
             }
         }

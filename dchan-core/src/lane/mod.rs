@@ -35,8 +35,8 @@ pub use ledger::{Dropped, Ledger};
 pub use message::{Attempt, JobOutcome};
 pub(crate) use message::{
     Content, CopyMark, Destination, Encodable, Encoded, Encoding, ErasedQueue, ErasedValue,
-    JobOutcomes, Key, Message, Meta, Outcome, Passed, PassedObjects, Queued, ReceiptCell, Returned,
-    SettledKeys, Target,
+    JobOutcomes, Key, LoanMark, Message, Meta, Outcome, Passed, PassedObjects, ReceiptCell,
+    Returned, SettledKeys, Target,
 };
 pub(crate) use outbound::Outbound;
 pub(crate) use reports::Reports;

@@ -103,13 +103,8 @@ pub(crate) struct Outbound {
     /// Messages at a worker. `None` if the receiver does not settle by number.
     jobs: Option<Box<Jobs>>,
     types: SentTypes,
-    /// The kind of receiver, once its node has reported it. A worker of an earlier version is recognized only by its
-    /// reports.
+    /// The kind of receiver, once its node has reported it.
     kind: Option<ReceiverKind>,
-    /// Whether the receiver supports headers. Older versions would read them as part of the message.
-    sends_headers: bool,
-    /// Whether a plain receiver leaves the lane the credit for one message, and takes the notice that permits block it.
-    keeps_least_credit: bool,
     /// The origin of job ids. The worker derives the same ids from it.
     job_origin: Option<JobOrigin>,
 }
@@ -171,10 +166,8 @@ impl Outbound {
             signals: PendingSignals { wanting: true, ..PendingSignals::default() },
             meta: RetainedMeta::default(),
             jobs: None,
-            types: SentTypes::new(),
+            types: SentTypes::default(),
             kind: None,
-            sends_headers: false,
-            keeps_least_credit: false,
             job_origin: None,
             ledger: Ledger::default(),
         }
@@ -190,18 +183,6 @@ impl Outbound {
         } else {
             Some(JobOrigin::new(process, &[self.id.0]))
         };
-    }
-
-    /// Sets whether the receiver supports headers; older versions get messages without them. This is known before the
-    /// receiver grants credit.
-    pub(crate) fn send_headers(&mut self, are_sent: bool) {
-        self.sends_headers = are_sent;
-    }
-
-    /// Sets whether the receiver leaves the lane the credit for one message. Older versions would ask for it again and
-    /// again.
-    pub(crate) fn keep_least_credit(&mut self, is_kept: bool) {
-        self.keeps_least_credit = is_kept;
     }
 
     /// Records the kind of receiver.
@@ -224,9 +205,9 @@ impl Outbound {
         }
     }
 
-    /// Whether the receiver may miss broadcasts. Its id says so before it has answered, unless it is of an earlier release.
+    /// Whether the receiver may miss broadcasts. Its id says so before it has answered.
     pub(crate) fn may_miss(&self) -> bool {
-        self.receiver.says_may_miss() || self.kind == Some(ReceiverKind::MayMiss)
+        self.receiver.says_may_miss()
     }
 
     /// The largest message that the receiver accepts, in bytes. `None` if the receiver has never answered.

@@ -61,7 +61,8 @@ fn credit_may_go_back_and_forth_for_ever() {
     for round in 1..1000 {
         assert!(lane.on_reclaim(1));
         lane.on_credit(1, &credit(0, 5 * (round + 1), ROOM * (round + 1))).unwrap();
-        assert_eq!((lane.credit(), lane.granted_bytes()), (5, ROOM));
+        // The lane has also kept the credit for one message.
+        assert_eq!((lane.credit(), lane.granted_bytes()), (6, ROOM + 1));
     }
 }
 
@@ -75,13 +76,13 @@ fn credit_is_asked_for_and_given_back() {
     let [LaneFrame::Data(..), LaneFrame::Want(want)] = &frames[..] else {
         panic!("{frames:?}")
     };
-    assert_eq!((want.returned_messages, want.returned_bytes, want.wanting), (4, 97, true));
+    assert_eq!((want.returned_messages, want.returned_bytes, want.wanting), (3, 96, true));
     assert!(lane.on_reclaim(1), "nothing was sent since");
     assert!(matches!(polled(&mut lane, 1)[..], [LaneFrame::Want(Want { wanting: false, .. })]));
     assert!(lane.request_credit() && lane.has_frames_for(1));
     assert!(matches!(polled(&mut lane, 1)[..], [LaneFrame::Want(Want { wanting: true, .. })]));
     lane.on_credit(1, &credit(1, 7, 300)).unwrap();
-    assert_eq!(lane.credit(), 2, "7, less 4 that went back, less 1 that was sent");
+    assert_eq!(lane.credit(), 3, "7, less 3 that went back, less 1 that was sent");
 }
 
 #[test]
@@ -135,6 +136,8 @@ fn a_message_is_lone_while_those_before_it_may_be_taken() {
 fn a_message_without_credit_asks_for_some() {
     let mut lane = attached(1, 100);
     lane.on_reclaim(1);
+    // This uses the credit that the lane has kept.
+    send(&mut lane, b"a");
     polled(&mut lane, 1);
     send(&mut lane, b"a permit of long ago");
     assert!(lane.has_frames_for(1));
@@ -213,9 +216,9 @@ fn credit_that_was_asked_for_and_not_used_yet_is_missed() {
     assert!(!lane.signals.wanting, "nothing was sent");
     assert!(lane.request_credit());
     lane.on_credit(1, &credit(0, 20, 2000)).unwrap();
-    // Another lane wants credit, too: this one returns all of it, and waits for its share.
+    // Another lane wants credit, too: this one keeps that for one message, and waits for its share.
     lane.on_reclaim(1);
-    assert_eq!((lane.credit(), lane.signals.wanting), (0, true));
+    assert_eq!((lane.credit(), lane.signals.wanting), (1, true));
     lane.on_reclaim(1);
     assert!(!lane.signals.wanting, "nobody came for it");
 }

@@ -338,13 +338,13 @@ impl ErasedValue for Text {
         }
     }
     fn log_len_for(&self, _: u64) -> Result<usize, EncodeError> {
-        unreachable!("the receiver gets no schemas")
+        Ok(0)
     }
     fn encode_described(
         &self,
         _: &mut RecordWriter<'_>,
     ) -> Result<Option<Box<PassedObjects>>, EncodeError> {
-        unreachable!("the receiver gets no schemas")
+        unreachable!("the lane has a number for the type")
     }
     fn size(&self) -> u64 {
         self.0.len() as u64
@@ -370,7 +370,7 @@ fn a_value_is_adopted_or_leaves_no_trace() {
     );
     assert_eq!(lane.ledger().in_flight, 1);
     let frames = polled(&mut lane, 1);
-    let [LaneFrame::Data(_, records)] = &frames[..] else {
+    let [LaneFrame::TypeSchema(_), LaneFrame::Data(_, records)] = &frames[..] else {
         panic!("{frames:?}")
     };
     let flags: Vec<_> = records.clone().map(|record| record.flags).collect();

@@ -6,11 +6,11 @@ use crate::{
     lane::Encoding,
 };
 
-/// Sends a message of type `T`, with its body as the trace.
+/// Sends a message of type `T` with this body.
 fn send_typed<T: 'static>(lane: &mut Outbound, body: &[u8]) {
     let of = TypeId::of::<T>();
     if !lane.is_of_last_type(of) {
-        lane.begin_type(of, || body.to_vec());
+        lane.begin_type(of);
     }
     accept(lane, body);
     lane.on_type_begun(of);
@@ -24,14 +24,28 @@ fn accept(lane: &mut Outbound, body: &[u8]) {
     lane.accept(Flags::default(), None, MAX, write).unwrap();
 }
 
-/// An announced type (`Err`), or the messages of a frame.
-type Said = Result<Vec<u8>, (u8, Vec<u8>)>;
+/// What a frame says.
+#[derive(Clone, Debug, PartialEq)]
+enum Said {
+    /// The number of a type.
+    Type(u8),
+    UnknownType,
+    /// The bodies of small messages, or the first byte of a chunk.
+    Bytes(Vec<u8>),
+}
+
+fn bytes(bytes: &[u8]) -> Said {
+    Said::Bytes(bytes.to_vec())
+}
 
 fn told(lane: &mut Outbound, epoch: Epoch) -> Vec<Said> {
     let told = |frame| match frame {
-        LaneFrame::MessageType(shape) => Err((shape.number, shape.trace.to_vec())),
-        LaneFrame::Data(_, records) => Ok(records.flat_map(|record| record.body).collect()),
-        LaneFrame::Chunk(_, chunk) => Ok(chunk.body[..1].to_vec()),
+        LaneFrame::TypeSchema(schema) => Said::Type(schema.number),
+        LaneFrame::UnknownType => Said::UnknownType,
+        LaneFrame::Data(_, records) => {
+            Said::Bytes(records.flat_map(|record| record.body).collect())
+        }
+        LaneFrame::Chunk(_, chunk) => bytes(&chunk.body[..1]),
         other => panic!("{other:?}"),
     };
     polled(lane, epoch).into_iter().map(told).collect()
@@ -40,45 +54,30 @@ fn told(lane: &mut Outbound, epoch: Epoch) -> Vec<Said> {
 #[test]
 fn a_type_is_told_once_and_again_with_a_frame_that_was_lost() {
     let mut lane = attached(100, 1 << 20);
-    lane.announce_types(true);
     send_typed::<u8>(&mut lane, b"a");
     send_typed::<u8>(&mut lane, b"b");
     send_typed::<u16>(&mut lane, b"c");
     send_typed::<u8>(&mut lane, b"d");
-    let all = [
-        Err((1, b"a".to_vec())),
-        Ok(b"ab".to_vec()),
-        Err((2, b"c".to_vec())),
-        Ok(b"c".to_vec()),
-        Err((1, vec![])),
-        Ok(b"d".to_vec()),
-    ];
+    let all = [Said::Type(1), bytes(b"ab"), Said::Type(2), bytes(b"c"), Said::Type(1), bytes(b"d")];
     assert_eq!(told(&mut lane, 1), all);
     // The first frame has arrived.
     lane.detach();
     resume(&mut lane, 2, 1, credit(0, 100, 1 << 20)).unwrap();
     send_typed::<u8>(&mut lane, b"e");
-    assert_eq!(told(&mut lane, 2), [&all[2..], &[Ok(b"e".to_vec())]].concat());
+    assert_eq!(told(&mut lane, 2), [&all[2..], &[bytes(b"e")]].concat());
 }
 
 #[test]
 fn a_large_message_has_its_type_ahead_of_its_first_part() {
     let mut lane = attached(100, 1 << 20);
-    lane.announce_types(true);
     send_typed::<u8>(&mut lane, b"a");
     let large = [b"l".repeat(CHUNK), vec![b'm'; 10]].concat();
-    lane.begin_type(TypeId::of::<u16>(), || b"l".to_vec());
+    lane.begin_type(TypeId::of::<u16>());
     accept(&mut lane, &large);
     lane.on_type_begun(TypeId::of::<u16>());
     send_typed::<u16>(&mut lane, b"n");
-    let expected = [
-        Err((1, b"a".to_vec())),
-        Ok(b"a".to_vec()),
-        Err((2, b"l".to_vec())),
-        Ok(b"l".to_vec()),
-        Ok(b"m".to_vec()),
-        Ok(b"n".to_vec()),
-    ];
+    let expected =
+        [Said::Type(1), bytes(b"a"), Said::Type(2), bytes(b"l"), bytes(b"m"), bytes(b"n")];
     assert_eq!(told(&mut lane, 1), expected);
 }
 
@@ -87,60 +86,51 @@ fn rerouted(body: &'static [u8], encoding: Encoding) -> Message {
 }
 
 #[test]
-fn a_trace_goes_with_its_message_or_not_at_all() {
+fn an_announcement_goes_with_its_message_or_not_at_all() {
     let mut lane = attached(100, 1 << 20);
-    lane.announce_types(true);
     // This message cannot be encoded, and the next one had another lane before.
-    lane.begin_type(TypeId::of::<u8>(), || b"a".to_vec());
+    lane.begin_type(TypeId::of::<u8>());
     lane.adopt(&mut rerouted(b"b", Encoding::Unknown), MAX).unwrap();
     send_typed::<u8>(&mut lane, b"c");
-    assert_eq!(told(&mut lane, 1), [Ok(b"b".to_vec()), Err((1, b"c".to_vec())), Ok(b"c".to_vec())]);
+    assert_eq!(told(&mut lane, 1), [Said::UnknownType, bytes(b"b"), Said::Type(1), bytes(b"c")]);
 }
 
 #[test]
-fn dead_letters_are_not_of_the_type_of_others() {
+fn messages_of_an_unknown_type_are_not_of_the_type_of_others() {
     let mut lane = attached(100, 1 << 20);
-    lane.announce_types(true);
-    let letter = |body: &'static [u8]| rerouted(body, Encoding::Letter(None));
-    lane.adopt(&mut letter(b"a"), MAX).unwrap();
+    let unknown = |body: &'static [u8]| rerouted(body, Encoding::Unknown);
+    lane.adopt(&mut unknown(b"a"), MAX).unwrap();
     send_typed::<u8>(&mut lane, b"b");
-    lane.adopt(&mut letter(b"c"), MAX).unwrap();
-    lane.adopt(&mut letter(b"d"), MAX).unwrap();
+    lane.adopt(&mut unknown(b"c"), MAX).unwrap();
+    lane.adopt(&mut unknown(b"d"), MAX).unwrap();
     send_typed::<u8>(&mut lane, b"e");
     let expected = [
-        Ok(b"a".to_vec()),
-        Err((1, b"b".to_vec())),
-        Ok(b"b".to_vec()),
-        Err((0, vec![])),
-        Ok(b"cd".to_vec()),
-        Err((1, vec![])),
-        Ok(b"e".to_vec()),
+        Said::UnknownType,
+        bytes(b"a"),
+        Said::Type(1),
+        bytes(b"b"),
+        Said::UnknownType,
+        bytes(b"cd"),
+        Said::Type(1),
+        bytes(b"e"),
     ];
     assert_eq!(told(&mut lane, 1), expected);
 }
 
 #[test]
-fn a_type_is_told_again_behind_a_dead_letter_that_was_too_large() {
+fn a_type_is_told_again_behind_a_rerouted_message_that_was_too_large() {
     let mut lane = attached(100, 1 << 20);
-    lane.announce_types(true);
     send_typed::<u8>(&mut lane, b"a");
-    let refused = lane.adopt(&mut rerouted(b"large", Encoding::Letter(None)), 1);
+    let refused = lane.adopt(&mut rerouted(b"large", Encoding::Unknown), 1);
     assert!(matches!(refused, Err(EncodeFault::TooLarge { .. })));
     send_typed::<u8>(&mut lane, b"b");
-    let expected =
-        [Err((1, b"a".to_vec())), Ok(b"a".to_vec()), Err((1, vec![])), Ok(b"b".to_vec())];
+    let expected = [Said::Type(1), bytes(b"a"), Said::Type(1), bytes(b"b")];
     assert_eq!(told(&mut lane, 1), expected);
 }
 
 #[test]
-fn an_older_receiver_hears_nothing_and_others_of_a_few_types() {
+fn a_message_of_a_ninth_type_brings_its_schema() {
     let mut lane = attached(100, 1 << 20);
-    send_typed::<u8>(&mut lane, b"a");
-    send_typed::<u16>(&mut lane, b"b");
-    assert_eq!(told(&mut lane, 1), [Ok(b"ab".to_vec())]);
-
-    let mut lane = attached(100, 1 << 20);
-    lane.announce_types(true);
     send_typed::<[u8; 1]>(&mut lane, b"1");
     send_typed::<[u8; 2]>(&mut lane, b"2");
     send_typed::<[u8; 3]>(&mut lane, b"3");
@@ -149,28 +139,32 @@ fn an_older_receiver_hears_nothing_and_others_of_a_few_types() {
     send_typed::<[u8; 6]>(&mut lane, b"6");
     send_typed::<[u8; 7]>(&mut lane, b"7");
     send_typed::<[u8; 8]>(&mut lane, b"8");
-    send_typed::<[u8; 9]>(&mut lane, b"9");
+
+    let ninth = TypeId::of::<[u8; 9]>();
+    assert!(lane.lacks_number_for(ninth));
+    let prefix = SentSchema::of(ninth).prefix();
+    lane.adopt(&mut rerouted(b"9", Encoding::Typed(ninth)), MAX).unwrap();
     send_typed::<[u8; 2]>(&mut lane, b"2");
     let told = told(&mut lane, 1);
     assert_eq!(
         told[14..],
         [
-            Err((8, b"8".to_vec())),
-            Ok(b"8".to_vec()),
-            Err((0, vec![])),
-            Ok(b"9".to_vec()),
-            Err((2, vec![])),
-            Ok(b"2".to_vec()),
+            Said::Type(8),
+            bytes(b"8"),
+            Said::Type(0),
+            Said::Bytes([&prefix[..], b"9"].concat()),
+            Said::Type(2),
+            bytes(b"2"),
         ]
     );
 }
 
-/// Sends a value to a receiver that reads other types.
+/// Sends a value with its schema.
 fn send_value<T: Serialize + 'static>(lane: &mut Outbound, value: &T) {
     let of = TypeId::of::<T>();
     let is_new = !lane.is_of_last_type(of);
     if is_new {
-        lane.begin_type(of, || unreachable!("the receiver gets no traces"));
+        lane.begin_type(of);
     }
     let encode = |writer: &mut RecordWriter<'_>| codec::encode_shaped(value, writer);
     let log_len_for = |shape| SentSchema::of(of).log_len_for(value, shape);
@@ -199,8 +193,6 @@ fn what_is_new_of_a_schema_goes_ahead_of_the_frame_that_needs_it() {
     struct Note(Option<String>);
 
     let mut lane = attached(100, 1 << 20);
-    lane.announce_types(true);
-    lane.announce_schemas(true);
     let schema = || SentSchema::of(TypeId::of::<Note>()).log_from(0).len();
     send_value(&mut lane, &Note(None));
     let first = schema();
@@ -226,8 +218,6 @@ fn a_schema_goes_ahead_of_the_first_part_of_a_large_message() {
     struct Page(u8, String);
 
     let mut lane = attached(100, 1 << 20);
-    lane.announce_types(true);
-    lane.announce_schemas(true);
     send_value(&mut lane, &Page(1, "x".repeat(2 * CHUNK)));
     let schema = SentSchema::of(TypeId::of::<Page>()).log_from(0).len();
     assert_eq!(schemas(&mut lane, 1), [Err((1, schema)), Ok(0), Ok(0), Ok(1)]);

@@ -128,7 +128,7 @@ impl std::hash::Hash for Slice {
     }
 }
 
-/// An encoded broadcast, which any lane to a receiver that supports schemas and headers can accept.
+/// An encoded broadcast, which any lane can accept.
 #[derive(Debug)]
 pub(crate) enum SharedMessage {
     /// A message of at most a chunk, with its record header.

@@ -285,12 +285,6 @@ mod tests {
         }
     }
 
-    #[test]
-    fn a_refusal_by_a_released_node_says_to_upgrade() {
-        let said = Refusal::Name { names: Vec::new(), host: "a".into() }.mirrored().to_string();
-        assert!(said.contains("upgrade all nodes first"), "{said}");
-    }
-
     #[tokio::test(start_paused = true)]
     async fn a_dialler_that_refuses_says_why() {
         let [a, b, d] = ["a:1", "b:1", "d:1"].map(|addr| addr.parse::<Addr>().unwrap());

@@ -34,10 +34,7 @@ pub(crate) use self::{
 use self::queues::Queues;
 use super::inline_task::Drive;
 use crate::{
-    Frame, FrameBatch, LaneId, Version,
-    lane::Epoch,
-    metrics::QueueMetrics,
-    wire::{Control, Features},
+    Frame, FrameBatch, LaneId, Version, lane::Epoch, metrics::QueueMetrics, wire::Control,
 };
 
 /// The maximum number of queued control messages and frames. Most of them are responses to the peer, so a peer that
@@ -114,9 +111,6 @@ pub(crate) struct Outbox {
     batches_replies: AtomicBool,
     /// Shared with the lanes, which read it without locking the queues.
     backpressure: Arc<Backpressure>,
-    /// The peer's features, once its first heartbeat has arrived. They hold for this connection only, as the peer may
-    /// come back as an older version.
-    features: OnceLock<Features>,
     /// The last [`Control::View`] in this connection. 0 before the first. Only the writer uses it.
     told_view: AtomicU64,
 }
@@ -140,25 +134,8 @@ impl Outbox {
             batches_credit: AtomicBool::new(false),
             batches_replies: AtomicBool::new(false),
             backpressure: Arc::new(Backpressure::new(MIN_UNSENT_WINDOWS * ceiling)),
-            features: OnceLock::new(),
             told_view: AtomicU64::new(0),
         }
-    }
-
-    /// Stores the peer's features, and returns `true`. Later calls for this connection change nothing, and return
-    /// `false`.
-    pub(crate) fn on_features(&self, features: Features) -> bool {
-        self.features.set(features).is_ok()
-    }
-
-    /// The features that the peer has announced in this connection: an empty set before its first heartbeat.
-    pub(crate) fn features(&self) -> Features {
-        self.heard_features().unwrap_or_default()
-    }
-
-    /// As [`features`](Self::features), but `None` before the peer's first heartbeat.
-    pub(crate) fn heard_features(&self) -> Option<Features> {
-        self.features.get().copied()
     }
 
     /// Records that the writer sends a [`Control::View`] with this version.

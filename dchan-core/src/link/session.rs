@@ -289,7 +289,7 @@ impl Session {
 
         let mut batch = FrameBatch::new();
         let mut control_queue = ControlQueue::default();
-        // A heartbeat is the first message, so that the peer knows this node's features before anything else.
+        // A heartbeat is the first message, because the listening side waits for a frame before it sends.
         batch.push(control_frame(&Control::Heartbeat(self.endpoint.heartbeat())));
 
         let mut batches_in_a_row = 0;

@@ -58,7 +58,7 @@ impl Endpoint for Nothing {
     }
 
     fn heartbeat(&self) -> Heartbeat {
-        Heartbeat { sent: 0, echo: None, version: Default::default() }
+        Heartbeat { sent: 0, echo: None, version: Default::default(), is_idle: false }
     }
 
     fn is_idle(&self) -> bool {

@@ -33,8 +33,7 @@ pub struct FounderChange {
     pub added: Option<Addr>,
     /// The address of the node that stops being a founder.
     pub removed: Option<Addr>,
-    /// Whether to make the change even if nodes of dchan 0.2 or earlier could lose contact with the cluster as a
-    /// result.
+    /// Whether to make the change even if the membership advises against it. See [`force`](Self::force).
     pub forced: bool,
     /// Whether the new founder may be a node without a data directory.
     pub allows_no_data_dir: bool,
@@ -62,9 +61,9 @@ impl FounderChange {
         Self::new(Some(new), Some(old))
     }
 
-    /// Makes the change even if the cluster contains nodes of dchan 0.2 or earlier.
+    /// Makes the change even if the [`Membership`](crate::Membership) advises against it.
     ///
-    /// Those nodes only look for the cluster at the founder addresses that they were started with.
+    /// The built-in one refuses only what is unsafe, which this does not override.
     pub fn force(mut self) -> Self {
         self.forced = true;
         self

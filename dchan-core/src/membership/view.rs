@@ -283,7 +283,7 @@ mod tests {
         view.apply(&[receiver("a", 1, 10, 1), receiver("a", 4, 40, 4)]);
         view.apply(&[receiver("b", 2, 20, 2), receiver("\0", 2, 20, 3)]);
 
-        let decoded: View = postcard::from_bytes(&postcard::to_allocvec(&view).unwrap()).unwrap();
+        let decoded: View = postcard::from_bytes(&postcard::to_vec(&view).unwrap()).unwrap();
         assert_eq!(decoded, view);
         let counters_on = |node| -> Vec<u64> {
             decoded.receivers_on(NodeId(node)).map(|(_, id)| id.counter).collect()

@@ -53,12 +53,6 @@ pub struct Metrics {
     pub peers: BTreeMap<NodeId, PeerMetrics>,
     /// The metrics of every channel that this node sends to or receives from.
     pub namespaces: BTreeMap<Namespace, NamespaceMetrics>,
-    /// The job counts of every queue on this node's disk.
-    pub queues: BTreeMap<Namespace, JobCounts>,
-    /// The throughput and the latencies of every queue on this node's disk.
-    pub queue_activity: BTreeMap<Namespace, QueueActivity>,
-    /// The queues on this node's disk that are damaged or cannot be opened, each with the reason.
-    pub queue_faults: BTreeMap<Namespace, String>,
     /// The node's part in the replicated queues, with their jobs if it is their leader. `None` if it has no copy.
     pub replica: Option<ReplicaMetrics>,
     /// The outboxes that this node relays, in the order of their names.

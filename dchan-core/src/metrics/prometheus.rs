@@ -50,7 +50,7 @@ pub(super) fn text(metrics: &Metrics) -> String {
 
     text.job_counts(metrics);
     text.queue_activity(metrics);
-    text.replicated_queue_activity(metrics);
+    text.queue_details(metrics);
     text.topics(metrics);
     text.batches(metrics);
     text.replica(metrics.replica.as_ref());

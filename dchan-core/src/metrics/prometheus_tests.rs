@@ -161,7 +161,6 @@ fn metrics() -> Metrics {
         WorkerMetrics { id, namespace, slots: 4, running: 3, done: 2, attempts_failed: 1, runs };
     let (service, answered) = ("price".into(), durations());
     Metrics {
-        queue_activity: [(worker.namespace.clone(), activity)].into(),
         outboxes: vec![crate::OutboxMetrics::default()],
         workers: vec![worker],
         servers: vec![ServerMetrics { id, service, slots: 4, running: 3, failed: 2, answered }],
@@ -186,11 +185,14 @@ fn metrics() -> Metrics {
         },
         peers: [2, 3].map(|id| (NodeId(id), peer())).into(),
         namespaces: namespaces.into(),
-        queues: [(Namespace::new("mails").unwrap(), jobs)].into(),
-        queue_faults: [(Namespace::new("bills").unwrap(), "it is damaged".into())].into(),
         replica: Some(crate::ReplicaMetrics {
             leader: Some(crate::QueueLeaderMetrics {
-                queue_activity: [(Namespace::new("videos").unwrap(), bounded)].into(),
+                queues: [(Namespace::new("mails").unwrap(), jobs)].into(),
+                queue_activity: [
+                    (Namespace::new("mails").unwrap(), activity),
+                    (Namespace::new("videos").unwrap(), bounded),
+                ]
+                .into(),
                 memory_capacity: Some(27),
                 publishes: [("order.placed".into(), 30)].into(),
                 unrouted_publishes: [("order.placed".into(), 29)].into(),
@@ -282,6 +284,14 @@ fn a_duration_is_in_every_bucket_that_is_not_smaller() {
     let bucket =
         |le| value(&families, "dchan_worker_job_seconds_bucket", &[queue, worker, ("le", le)]);
     assert_eq!(["0.5", "1", "2.5", "21600", "+Inf"].map(bucket), [0.0, 1.0, 2.0, 2.0, 3.0]);
-    assert_eq!(value(&families, "dchan_job_wait_seconds_count", &[queue]), 3.0);
-    assert!((value(&families, "dchan_job_wait_seconds_sum", &[queue]) - 86_402.001).abs() < 1e-6);
+    assert_eq!(
+        value(&families, "dchan_job_wait_seconds_count", &[queue, ("replicated", "true")]),
+        3.0
+    );
+    assert!(
+        (value(&families, "dchan_job_wait_seconds_sum", &[queue, ("replicated", "true")])
+            - 86_402.001)
+            .abs()
+            < 1e-6
+    );
 }

@@ -7,7 +7,7 @@ use serde::Serialize;
 use super::{Durations, JobCounts};
 use crate::{Namespace, ReceiverId};
 
-/// The activity of a queue on this node's disk. Its counters start at 0 when the node opens the queue.
+/// The activity of a queue. Its counters start at 0 when the leader is elected.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct QueueActivity {
@@ -30,8 +30,7 @@ pub struct QueueActivity {
     pub waits: Durations,
     /// For each attempt whose worker reported success or failure, the time from its beginning until that report.
     pub runs: Durations,
-    /// The number of jobs that were cancelled, discarded or replaced. This field and those below are only set for
-    /// replicated queues.
+    /// The number of jobs that were cancelled, discarded or replaced.
     pub cancelled: u64,
     /// The number of times that a job had to run again, by the cause: `failed`, `interrupted`, `worker_stopped`,
     /// `worker_lost` or `failover`. A cause that has not occurred is left out.

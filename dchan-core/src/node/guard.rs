@@ -30,7 +30,6 @@ use crate::{
     base::Erased,
     call::Transfer,
     channel::{HostNode, OpenError, PassedSender},
-    codec::FieldMatching,
     inbox::{Inbox, Round, State},
     lane::DEFAULT_CAPACITY,
     lane::{Outcome, Passed},
@@ -167,10 +166,6 @@ impl HostNode for NodeGuard {
 
     fn process(&self) -> (NodeId, Boot) {
         (self.inner.shared.me.id, self.inner.shared.me.boot)
-    }
-
-    fn field_matching(&self) -> &FieldMatching {
-        &self.inner.field_matching
     }
 
     fn keep_sender(

@@ -36,7 +36,6 @@ mod tap;
 mod termination;
 #[cfg(test)]
 pub(crate) mod tests;
-mod types;
 mod work;
 
 use std::{
@@ -63,7 +62,6 @@ use crate::{
     base::environment,
     call::Calls,
     changes::Changes,
-    codec::FieldMatching,
     inbox::Inbox,
     peers::{Peers, Shared, serve_calls, serve_listener},
 };
@@ -77,7 +75,7 @@ pub use health::{Health, NotReady};
 pub use observe::metrics_of_used_peers;
 pub use open::{OpenReceiver, OpenSender};
 pub use queue::{
-    BegunJob, EncodedJob, FencedOutcome, JobState, LentJob, Loan, QueueHost, QueueSender, QueuedJob,
+    BegunJob, EncodedJob, FencedOutcome, JobState, LentJob, Loan, QueueHost, QueueSender,
 };
 pub use shutdown::{FinalCalls, ShutdownError};
 pub use subjects::{OpenPublishOnly, OpenSubjects};
@@ -189,7 +187,6 @@ pub(crate) struct Inner {
     /// Cached clients for the internal services of other nodes, kept until this node stops.
     node_clients: Mutex<BTreeMap<ReceiverId, NodeClient>>,
     queue_metrics: QueueMetricSources,
-    field_matching: FieldMatching,
     /// Whether the application's workers are stopped, so that no further one may open.
     are_workers_stopped: AtomicBool,
     /// Tells running jobs that their workers stop. It is cancelled once those are all closed, or with `closing`.
@@ -386,7 +383,6 @@ impl Inner {
             lasting_services: Mutex::default(),
             node_clients: Mutex::default(),
             queue_metrics: QueueMetricSources::default(),
-            field_matching: FieldMatching::new(shared.config.strict_field_names),
             peers,
             shared,
             membership,

@@ -22,12 +22,8 @@ use crate::{
     router::{Choice, Router},
 };
 
-/// The service that reports which queued jobs a node holds. Service numbers from 16 up are available to the crates
-/// built on this one.
-pub(super) const JOBS: u8 = 0;
-/// Like [`JOBS`], but for the jobs of one queue. Nodes of release 0.3 do not offer it.
-pub(super) const JOBS_OF_QUEUE: u8 = 1;
-/// Raises the fence of a process, and reports its jobs of replicated queues. Nodes of release 0.3 do not offer it.
+/// The service that raises the fence of a process, and reports its jobs. Service numbers from 16 up are available to
+/// the crates built on this one.
 pub(super) const FENCE: u8 = 2;
 /// Confirms the lanes between two processes with the same subjects. Only one that has opened subjects offers it.
 pub(super) const GREETINGS: u8 = 3;
@@ -71,8 +67,7 @@ impl Node {
     /// # Errors
     ///
     /// Returns the same errors as [`Client::call`]. [`CallError::NoServer`] means that the node does not offer the
-    /// service, for example because it runs an earlier version. [`CallError::Busy`] means that the node was unreachable
-    /// and did not receive the request.
+    /// service. [`CallError::Busy`] means that the node was unreachable and did not receive the request.
     #[doc(hidden)]
     pub async fn ask_node<Req, Resp>(
         &self,

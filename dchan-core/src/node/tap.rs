@@ -14,7 +14,6 @@ use crate::{
     Boot, Namespace, NodeId, ReceiverId, View,
     base::Erased,
     channel::{HostNode, PassedSender},
-    codec::FieldMatching,
     inbox::{Inbox, Round},
     lane::Passed,
     router::{Choice, Router},
@@ -27,8 +26,8 @@ impl Node {
     /// receivers and workers still get everything that they would get without it. A tap never applies backpressure to
     /// senders; it [misses](crate::Delivery::missed) messages while its [buffer](OpenReceiver::capacity) is full.
     ///
-    /// Senders of [private channels](Node::channel) inside the copies are closed. Nodes older than version 0.3 do not
-    /// send copies. While a channel is tapped, its senders encode each message one additional time.
+    /// Senders of [private channels](Node::channel) inside the copies are closed. While a channel is tapped, its
+    /// senders encode each message one additional time.
     ///
     /// # Errors
     ///
@@ -113,10 +112,6 @@ impl HostNode for TapHost {
 
     fn process(&self) -> (NodeId, Boot) {
         self.0.process()
-    }
-
-    fn field_matching(&self) -> &FieldMatching {
-        self.0.field_matching()
     }
 
     fn keep_sender(

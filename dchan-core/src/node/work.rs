@@ -242,17 +242,14 @@ impl<T: DeserializeOwned + Send + 'static> OpenWorker<T> {
     async fn open(self) -> Result<Worker<T>, OpenError> {
         let inner = self.guard.inner().clone();
 
-        // A queue that restarts asks the workers' nodes which of its jobs they have or have finished (protocol rule
-        // 46). So the node must answer such questions, and the worker must record its outcomes for them.
-        inner.serve_job_states()?;
         let inbox = inner.add_inbox(self.name?, self.capacity, false)?;
         inbox.with(|core| {
             core.set_worker(self.capacity);
             if inbox.namespace.is_service() {
                 core.keep_standing_slots();
             }
-            let finished = inner.shared.finished_jobs.of_queue(&inbox.namespace);
-            core.remember_in(finished, inner.shared.fence.clone());
+            // The next leader of the queues asks which jobs have ended here (protocol rule 59).
+            core.set_fence(inner.shared.fence.clone());
         });
         let slots = self.capacity.messages;
         let stopping = inner.workers_stopping.child_token();

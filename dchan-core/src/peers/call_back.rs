@@ -20,7 +20,7 @@ use tokio::{
 use tracing::warn;
 
 use super::{Peer, relay::Circuits, tree::Streams};
-use crate::{Addr, Ask, Connection, NodeId, backoff::Backoff, wire::Features};
+use crate::{Addr, Ask, Connection, NodeId, backoff::Backoff};
 
 /// The prefix that distinguishes these requests from those of the membership.
 const REQUEST_PREFIX: &[u8] = b"\xff\xffdchan call back";
@@ -216,13 +216,12 @@ impl Peer {
     }
 
     /// Sends a request to this peer. Returns whether the peer has accepted it in time: the connection may come later,
-    /// or never. Returns false at once if there is no connection or the peer lacks [`Features::CALL_BACK`]: it would
-    /// pass the request to its membership.
+    /// or never. Returns false at once if there is no connection.
     async fn request_call_back(self: &Arc<Self>, request: CallBackRequest) -> bool {
         let Some(at) = self.addr() else {
             return false;
         };
-        if !self.outbox().is_some_and(|outbox| outbox.features().has(Features::CALL_BACK)) {
+        if self.outbox().is_none() {
             return false;
         }
 
@@ -244,13 +243,8 @@ impl Peer {
         }
         *last_dial = Some(Instant::now());
 
-        let connecting = async {
-            if self.dial_once(at).await.is_ok() {
-                self.wait_for_features().await;
-            }
-        };
         // The caller finds out whether there is a connection.
-        let _late = timeout(DIRECT_DIAL_TIMEOUT, connecting).await;
+        let _failed_or_late = timeout(DIRECT_DIAL_TIMEOUT, self.dial_once(at)).await;
     }
 
     /// Dials the peer at `at` for a limited time, on its request. An existing connection stays, and the peer is dialled
@@ -347,22 +341,5 @@ mod tests {
             assert_eq!(CallBackRequest::decode(&said[..said.len() - 1]), None);
             assert_eq!(CallBackRequest::decode(&said[1..]), None);
         }
-    }
-
-    /// The bytes of release 0.2.0 (commit 634ff55): mend the code, not them.
-    #[test]
-    fn recorded_requests() {
-        let node = NodeId(0x0102_0304_0506_0708);
-        for (request, kind) in
-            [(CallBackRequest::Forward(node), 1), (CallBackRequest::Dial(node), 2)]
-        {
-            let recorded =
-                [b"\xff\xffdchan call back", &[kind, 8, 7, 6, 5, 4, 3, 2, 1][..]].concat();
-            assert_eq!(
-                (request.encode(), CallBackRequest::decode(&recorded)),
-                (recorded.into(), Some(request))
-            );
-        }
-        assert_eq!([answer(false), answer(true)], [&[0][..], &[1]]);
     }
 }

@@ -59,8 +59,6 @@ pub(super) struct InLanes {
     removed: VecDeque<LaneId>,
     /// Jobs that workers here have finished after their lane was given up.
     pub(super) late: LateOutcomes,
-    /// The peer's process has announced that it understands the reports of such jobs, in any of its connections.
-    pub(super) understands_late: bool,
     /// Workers have jobs in lanes that the peer must resume in this connection.
     pub(super) has_detached_jobs: bool,
 }
@@ -193,14 +191,7 @@ impl InLanes {
         }
     }
 
-    /// As [`forget`](Self::forget), and remembers the lane in this connection, as frames of it may be on their way.
-    pub(super) fn remove(&mut self, epoch: Epoch, id: LaneId) {
-        self.forget(epoch, id);
-        self.removed.truncate(MAX_REMOVED_LANES - 1);
-        self.removed.push_front(id);
-    }
-
-    /// Whether the lane was [removed](Self::remove) in this connection. Only the last [`MAX_REMOVED_LANES`] are known.
+    /// Whether the lane was removed in this connection. Only the last [`MAX_REMOVED_LANES`] are known.
     pub(super) fn was_removed(&self, id: LaneId) -> bool {
         self.removed.contains(&id)
     }
@@ -248,7 +239,7 @@ impl InLanes {
     }
 
     /// Forgets the unanswered requests of this node to return credit or to close a lane, and which lanes were
-    /// [removed](Self::remove), as their connection is gone.
+    /// removed, as their connection is gone.
     pub(super) fn detach(&mut self) {
         self.asked.clear();
         self.removed.clear();

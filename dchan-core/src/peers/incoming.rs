@@ -28,8 +28,8 @@ use crate::{
     lane::{AccountId, Epoch, LaneFault},
     link::ProtocolError,
     wire::{
-        Attach, Closed, Control, Credit, Features, LaneFrame, Notice, ReceiverKind, Reference,
-        Report, ReportAck, Resumed, Skipped,
+        Attach, Closed, Control, Credit, LaneFrame, Notice, ReceiverKind, Reference, Report,
+        ReportAck, Resumed, Skipped,
     },
 };
 
@@ -132,8 +132,8 @@ impl Peer {
                 core.on_fin(account, epoch);
                 Ok(())
             }
-            LaneFrame::MessageType(message_type) => {
-                core.on_message_type(account, epoch, &message_type);
+            LaneFrame::UnknownType => {
+                core.on_unknown_type(account, epoch);
                 Ok(())
             }
             LaneFrame::TypeSchema(schema) => {
@@ -319,26 +319,6 @@ impl Peer {
         }
     }
 
-    /// Sends what had to wait for the peer's features in the connection `epoch`: late jobs, the kinds of the receivers,
-    /// and the reports of workers. A lane can be attached before the first heartbeat arrives.
-    pub(super) fn on_features(&self, epoch: Epoch) {
-        self.sender_requests.on_features();
-        self.repeat_all_late(epoch);
-
-        // A peer that cannot settle each job by its number gets only one job's worth of a worker's credit (protocol
-        // rule 31).
-        let Some(by_number) = self.settles_by_number(epoch) else {
-            return;
-        };
-        let lanes = self.incoming.lock().open_lanes();
-        for (inbox, account) in lanes {
-            inbox.with(|core| {
-                core.tell_kind(account, epoch);
-                core.on_features(account, epoch, by_number);
-            });
-        }
-    }
-
     /// Collects the updates for those `lanes` that are attached to this connection: acknowledgements, credit and job
     /// outcomes. All of them count as reported from now on.
     pub(super) fn take_all_updates(
@@ -346,14 +326,7 @@ impl Peer {
         epoch: Epoch,
         lanes: &[LaneId],
     ) -> impl Iterator<Item = Control> {
-        let features = self.features_in(epoch);
-        let updates = lanes.iter().flat_map(move |id| self.take_updates(epoch, *id));
-
-        // An older peer does not understand everything that a report can say.
-        updates.map(move |control| match control {
-            Control::Report(report) => Control::Report(report.for_peer(features)),
-            other => other,
-        })
+        lanes.iter().flat_map(move |id| self.take_updates(epoch, *id))
     }
 
     /// Takes the control messages that are due in one lane from its inbox. There are none if the lane has ended.
@@ -374,9 +347,7 @@ impl Peer {
 
 impl Upstream for Peer {
     fn kind(&self, epoch: Epoch, lane: LaneId, kind: ReceiverKind) {
-        if self.features_in(epoch).has(Features::KINDS) {
-            self.control_in(epoch, Control::Kind(lane, kind));
-        }
+        self.control_in(epoch, Control::Kind(lane, kind));
     }
 
     fn resumed(&self, epoch: Epoch, resumed: Resumed) {
@@ -412,20 +383,8 @@ impl Upstream for Peer {
         }
     }
 
-    fn settles_by_number(&self, epoch: Epoch) -> Option<bool> {
-        Peer::settles_by_number(self, epoch)
-    }
-
     fn report(&self, epoch: Epoch, report: Report) {
-        self.control_in(epoch, Control::Report(report.for_peer(self.features_in(epoch))));
-    }
-
-    /// Tells the sending node that the lane is unknown here, and removes it, so that it no longer counts towards the
-    /// limit.
-    fn not_found(&self, epoch: Epoch, lane: LaneId) {
-        self.incoming.lock().remove(epoch, lane);
-        self.fewer_lanes.notify_waiters();
-        self.control_in(epoch, Control::NotFound(lane));
+        self.control_in(epoch, Control::Report(report));
     }
 
     /// Tells the sending node that the lane has ended, and keeps a tombstone until that node confirms it.

@@ -232,7 +232,7 @@ async fn a_sender_that_has_said_its_last_word_owes_no_answer() {
     node.shutdown().await.unwrap();
 }
 
-/// A worker's node, and a peer that settles jobs by number once it has announced its features.
+/// A worker's node, and a peer.
 async fn worker_with_peer() -> (Node, crate::Worker<u8>, Arc<Peer>, Attach) {
     let (network, list) = (MemoryNetwork::new(1), StaticMembership::new());
     let node = start(&network, &list, "a:1").await;
@@ -270,7 +270,6 @@ fn written(peer: &Peer, due: &[LaneId]) -> Vec<Control> {
 async fn credit_never_goes_backwards_while_slots_are_reclaimed() {
     const OTHER: LaneId = LaneId(18);
     let (_node, _worker, peer, attach) = worker_with_peer().await;
-    peer.outbox().unwrap().on_features(Features::OURS);
     let (returned_messages, returned_bytes, need_bytes, flush_below) = Default::default();
     let want = Want { returned_messages, returned_bytes, wanting: true, need_bytes, flush_below };
     peer.open_incoming(1, LANE, &attach);
@@ -307,16 +306,15 @@ async fn credit_never_goes_backwards_while_slots_are_reclaimed() {
     assert_eq!(peer.check_answers_in_time(1).unwrap_err().kind, Breach::Unanswered);
 }
 
-/// Over QUIC, a lane may be attached before the first heartbeat has arrived.
+/// The writer may fetch the reports of a lane before the notifications of its attachment have run.
 #[tokio::test(start_paused = true)]
 async fn the_first_reports_of_a_connection_are_not_overtaken() {
     let (_node, _worker, peer, attach) = worker_with_peer().await;
-    peer.open_incoming(1, LANE, &attach);
-    let (inbox, account) = live(&peer, LANE);
-    written(&peer, &[]);
-    peer.outbox().unwrap().on_features(Features::OURS);
+    let inbox = peer.shared.demand_inbox(&attach.receiver).unwrap();
     let effects = inbox.with_deferred_effects(|core| {
-        core.on_features(account, 1, true);
+        let source = Source::Remote { node: peer.id, lane: LANE, upstream: peer.clone() };
+        let account = core.open(source, 1, &attach).unwrap();
+        assert!(peer.incoming.lock().begin(1, LANE, inbox.clone(), account));
         core.settle_job(
             crate::inbox::InboxJobId { account, number: 0 },
             Flags::default(),

@@ -78,7 +78,7 @@ use crate::{
     lane::Epoch,
     link::Outbox,
     metrics::PeerCounters,
-    wire::{Control, Features, Hello},
+    wire::{Control, Hello},
 };
 
 pub(super) use connection::{Established, Path, Role};
@@ -271,18 +271,6 @@ impl Peer {
     /// The outbox of the connection `epoch`, if that is the current one.
     pub(super) fn outbox_of(&self, epoch: Epoch) -> Option<Arc<Outbox>> {
         self.outbox().filter(|outbox| outbox.epoch == epoch)
-    }
-
-    /// Whether the peer, as the sender of jobs, settles each by its number. `None` before its first heartbeat in the
-    /// connection `epoch`, or if that is not the current one.
-    pub(super) fn settles_by_number(&self, epoch: Epoch) -> Option<bool> {
-        let features = self.outbox_of(epoch)?.heard_features()?;
-        Some(features.has(Features::WORK))
-    }
-
-    /// The features that the peer has announced in the connection `epoch`. Empty if that is not the current one.
-    pub(super) fn features_in(&self, epoch: Epoch) -> Features {
-        self.outbox_of(epoch).map(|outbox| outbox.features()).unwrap_or_default()
     }
 
     /// Sends a control message in the current connection, if there is one.

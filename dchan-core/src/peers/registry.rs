@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
 
 use super::{Peer, Shared, Source, call_back::OtherPeers, relay::Circuits, tree::Streams};
-use crate::{Addr, Boot, Connection, Namespace, NodeEntry, NodeId, View, wire::Features};
+use crate::{Addr, Boot, Connection, Namespace, NodeEntry, NodeId, View};
 
 /// How long a refused copy of a peer counts as running. It dials again within a few seconds.
 const COPY_RETENTION: Duration = Duration::from_secs(10);
@@ -264,15 +264,6 @@ impl Peers {
     /// that was replaced, and at once for one that was never connected.
     pub(crate) async fn wait_until_presumed_gone(&self, node: NodeId, process: Boot) {
         self.wait_until(|| !self.may_live(node, process)).await;
-    }
-
-    /// Whether a process is connected, and has announced a feature in that connection.
-    pub(crate) fn has_feature(&self, node: NodeId, process: Boot, feature: Features) -> bool {
-        let Some(peer) = self.known(node) else {
-            return false;
-        };
-        let is_announced = peer.outbox().is_some_and(|outbox| outbox.features().has(feature));
-        is_announced && peer.boot() == Some(process)
     }
 
     /// Returns how long a node has been silent. Returns zero if it is not silent, or was never connected or dialled.

@@ -31,7 +31,7 @@ use crate::{
     Ask, NodeId,
     backoff::Backoff,
     link::{Rank, exchange_hello},
-    wire::{Features, Hello},
+    wire::Hello,
 };
 
 /// The prefix that distinguishes these requests from those of the membership.
@@ -118,9 +118,9 @@ fn answer(done: bool) -> Bytes {
 
 impl Peer {
     /// Sends a request to this peer. Returns whether the parcel in it was read at its destination. Returns false at
-    /// once if there is no connection or the peer lacks [`Features::RELAY`].
+    /// once if there is no connection.
     async fn request_relay(self: &Arc<Self>, request: RelayRequest) -> bool {
-        if !self.outbox().is_some_and(|outbox| outbox.features().has(Features::RELAY)) {
+        if self.outbox().is_none() {
             return false;
         }
         let Some(at) = self.addr() else {

@@ -7,39 +7,30 @@ use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use tokio::{
-    sync::{Notify, Semaphore, oneshot},
+    sync::{Semaphore, oneshot},
     time::{Instant, sleep},
 };
 
 use super::{Peer, SenderRequest};
-use crate::{Addr, Ask, RequestError, wire::Features};
+use crate::{Addr, Ask, RequestError};
 
 /// How many requests to one peer are open at a time. They must leave room for those of the membership.
 const MAX_OPEN_REQUESTS: usize = 8;
 
-/// What the requests to one peer wait for.
+/// Limits the open requests to one peer.
 #[derive(Debug)]
 pub(super) struct SenderRequests {
     turns: Semaphore,
-    features_heard: Notify,
 }
 
 impl Default for SenderRequests {
     fn default() -> Self {
-        Self { turns: Semaphore::new(MAX_OPEN_REQUESTS), features_heard: Notify::new() }
-    }
-}
-
-impl SenderRequests {
-    /// Called when the peer has announced its features in a new connection.
-    pub(super) fn on_features(&self) {
-        self.features_heard.notify_waiters();
+        Self { turns: Semaphore::new(MAX_OPEN_REQUESTS) }
     }
 }
 
 impl Peer {
-    /// Repeats a request until the peer has answered, so the caller needs a timeout. An earlier release counts as
-    /// answering no.
+    /// Repeats a request until the peer has answered, so the caller needs a timeout.
     pub(crate) async fn ask_about_senders(
         self: &Arc<Self>,
         at: &Addr,
@@ -50,7 +41,11 @@ impl Peer {
         let _turn = self.sender_requests.turns.acquire().await;
 
         let times = self.shared.config.times;
-        while self.wait_for_features().await.has(Features::SENDERS) {
+        let mut up = self.watch_up();
+        loop {
+            // This cannot fail, because the peer owns the sending half.
+            let _connected = up.wait_for(|epoch| *epoch != 0).await.map(drop);
+
             let (reply, answer) = oneshot::channel();
             let deadline = Instant::now() + times.lane;
             self.send_request(Ask {
@@ -66,19 +61,6 @@ impl Peer {
                 // The connection has ended, or the peer is busy.
                 Err(_) => sleep(times.redial.0).await,
             }
-        }
-        false
-    }
-
-    /// Waits for a connection in which the peer has announced its features.
-    pub(super) async fn wait_for_features(&self) -> Features {
-        loop {
-            // Created before the check, so that no notification is missed.
-            let heard = self.sender_requests.features_heard.notified();
-            if let Some(features) = self.outbox().and_then(|outbox| outbox.heard_features()) {
-                return features;
-            }
-            heard.await;
         }
     }
 

@@ -29,9 +29,9 @@ use crate::{
     Question, ReceiverId, Timers, Transport, Version, View,
     base::environment,
     budget::Budget,
-    inbox::{Fence, FinishedJobs, InPlace, Inbox, UndecodableIndex},
+    inbox::{Fence, InPlace, Inbox, UndecodableIndex},
     metrics::{NodeCounters, Tally},
-    wire::{Features, Hello, VERSION},
+    wire::{Hello, VERSION},
 };
 
 /// The state that all peers of a node share: its identity, settings, membership view, inboxes, budgets and tasks.
@@ -85,15 +85,11 @@ pub(crate) struct Shared {
     pub(crate) inboxes: Mutex<BTreeMap<ReceiverId, Arc<Inbox>>>,
     /// Finds the messages that the receivers of a channel could not decode. Locked after `inboxes`.
     pub(crate) undecodable: Mutex<UndecodableIndex>,
-    /// The outcomes of jobs from queues in other processes.
-    pub(crate) finished_jobs: Arc<FinishedJobs>,
     /// Keeps workers here from beginning jobs that a former leader of the replicated queues has sent.
     pub(crate) fence: Arc<Fence>,
     on_demand: OnceLock<OnDemand>,
     /// Set before the node has any connection.
     pub(crate) sender_host: OnceLock<Weak<dyn SenderHost>>,
-    /// The features that this node announces. Tests set those of older nodes.
-    pub(crate) features: OnceLock<Features>,
     /// The id of the next outgoing lane. [`random`](Self::random) uses up numbers too.
     next_lane: AtomicU64,
     /// Another node has dialled this one, so that its port is reachable.
@@ -153,20 +149,13 @@ impl Shared {
             may_forget_peer: Notify::new(),
             inboxes: Mutex::new(BTreeMap::new()),
             undecodable: Mutex::default(),
-            finished_jobs: Arc::default(),
             fence: Arc::default(),
             on_demand: OnceLock::new(),
             sender_host: OnceLock::new(),
-            features: OnceLock::new(),
             next_lane: AtomicU64::new(LaneId::FIRST.0),
             was_dialled: AtomicBool::new(false),
             has_certificates: AtomicBool::new(false),
         }
-    }
-
-    /// Returns the features that this node announces.
-    pub(crate) fn own_features(&self) -> Features {
-        *self.features.get_or_init(|| Features::OURS)
     }
 
     /// Spawns a task of the node. A shutdown waits until it has ended, so it must end when `stopping` is cancelled.

@@ -189,9 +189,9 @@ impl Router {
             }
             match route {
                 Route::Remote(lane) => lane.update(|out| {
-                    // A replicated queue (`is_fenced`) keeps its request for slots until the worker reclaims some
+                    // A queue keeps its request for slots until the worker reclaims some
                     // (`owes_slots`). Otherwise its next burst would pass over a worker that was once full.
-                    if !self.choice.is_fenced() || out.lane.owes_slots() {
+                    if !self.choice.is_for_queue() || out.lane.owes_slots() {
                         out.lane.return_unneeded_slots();
                     }
                 }),

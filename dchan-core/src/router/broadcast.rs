@@ -288,7 +288,7 @@ impl Router {
         clones: &mut Vec<T>,
         first_new_lane: LaneId,
     ) -> Option<usize> {
-        let mut lanes = state.admit_copies_or_ask(first_new_lane)?;
+        let lanes = state.admit_copies_or_ask(first_new_lane)?;
 
         let len = u64::from(bytes);
         if let Some(max) = lanes.iter().filter_map(Route::max_message).min()
@@ -296,12 +296,6 @@ impl Router {
         {
             message.fail(EncodeFault::TooLarge { len, max });
             return Some(0);
-        }
-
-        // A receiver of an old release, which knows no schemas, cannot get a type that must be written with field
-        // names. Only encoding shows that, so its lane goes first: the broadcast then fails before any lane has a copy.
-        if let Some(strictest) = lanes.iter().position(Route::lacks_schemas) {
-            lanes.swap(0, strictest);
         }
 
         // One encoding for all lanes to other processes, where that pays.
@@ -654,7 +648,7 @@ impl Route {
             return CopyAdmission::LeftOut;
         }
         let kind = self.kind();
-        if self.receiver().says_may_miss() || kind == Some(ReceiverKind::MayMiss) {
+        if self.receiver().says_may_miss() {
             return if self.admit_missable_or_ask() {
                 CopyAdmission::Admitted
             } else {
@@ -717,14 +711,6 @@ impl Route {
         }
     }
 
-    /// Whether the lane is open, and leads to a node whose release knows no schemas.
-    fn lacks_schemas(&self) -> bool {
-        match self {
-            Self::Remote(lane) => lane.read(|out| out.lane.is_open() && !out.lane.takes_schemas()),
-            Self::Local(_) => false,
-        }
-    }
-
     /// Whether the lane may accept the retained broadcast. The first copy of a lane always goes ahead of the credit.
     fn admit_retained_or_ask(&self) -> bool {
         let is_first = self.ahead().next_copy.load(Ordering::Relaxed) == 0;
@@ -737,7 +723,7 @@ impl Route {
 
     /// Whether broadcasts skip the receiver while its buffer is full.
     fn may_miss(&self) -> bool {
-        self.receiver().says_may_miss() || self.kind() == Some(ReceiverKind::MayMiss)
+        self.receiver().says_may_miss()
     }
 
     /// The number below which all messages of the lane must be settled for a flush that begins now. Copies that the

@@ -1,8 +1,6 @@
 //! A sender's routing options: the load balancing strategy, and filters on receivers.
-//!
-//! The options also say whether the sender is a queue, which stores its jobs until they are done. A *lender* is a queue
-//! that gets back each job that a worker does not finish. It is *fenced* if the queue is replicated: its jobs carry a
-//! number of the leader's term, by which workers refuse the jobs of earlier leaders.
+//! The options also say whether the sender is a queue, which stores its jobs until they are done, and gets back each
+//! job that a worker does not finish.
 
 use std::collections::BTreeSet;
 
@@ -48,12 +46,8 @@ enum SenderKind {
     Ordinary,
     /// The publishers to subjects. They have a router of their own, so that they wait behind no plain broadcast.
     Subjects,
-    /// A queue that gets only its failed jobs back. The router gives returned and lost jobs to another worker at once.
-    Queue,
-    /// A queue that gets back each job that leaves a lane, and decides what happens to it.
-    Lender,
-    /// The lender of a replicated queue. Each has its own number, and so its own router.
-    FencedLender(u64),
+    /// A queue, during one term of its leader. Each such sender has its own number, and so its own router.
+    Queue(u64),
 }
 
 impl Choice {
@@ -67,43 +61,19 @@ impl Choice {
         Self { sender: SenderKind::Subjects, ..Self::default() }
     }
 
-    /// Returns the options for the jobs of a queue.
-    pub(crate) fn for_queue() -> Self {
-        Self { sender: SenderKind::Queue, ..Self::default() }
+    /// Returns the options for the sender `number` of a queue.
+    pub(crate) fn for_queue(number: u64) -> Self {
+        Self { sender: SenderKind::Queue(number), pick: Some(Pick::LeastBusy), ..Self::default() }
     }
 
-    /// Returns the options for a queue that [takes its jobs back](Self::takes_back).
-    pub(crate) fn for_lender() -> Self {
-        Self { sender: SenderKind::Lender, ..Self::default() }
-    }
-
-    /// Returns the options for the sender `number` of a replicated queue.
-    pub(crate) fn for_fenced_lender(number: u64) -> Self {
-        Self {
-            sender: SenderKind::FencedLender(number),
-            pick: Some(Pick::LeastBusy),
-            ..Self::default()
-        }
-    }
-
-    /// Whether the router carries the jobs of a queue. They go only to workers, and only to those that support schemas.
+    /// Whether the router carries the jobs of a queue. They go only to workers.
     pub(crate) fn is_for_queue(&self) -> bool {
-        !matches!(self.sender, SenderKind::Ordinary | SenderKind::Subjects)
+        matches!(self.sender, SenderKind::Queue(_))
     }
 
     /// Whether the router carries the messages of subjects, which wait for no version of the view.
     pub(super) fn is_for_subjects(&self) -> bool {
         self.sender == SenderKind::Subjects
-    }
-
-    /// Whether each job that leaves a lane returns to its queue.
-    pub(super) fn takes_back(&self) -> bool {
-        matches!(self.sender, SenderKind::Lender | SenderKind::FencedLender(_))
-    }
-
-    /// Whether the router carries the jobs of a replicated queue.
-    pub(crate) fn is_fenced(&self) -> bool {
-        matches!(self.sender, SenderKind::FencedLender(_))
     }
 
     /// Leaves out receivers on nodes without this tag. Several calls add up: a node must have all the tags.

@@ -98,9 +98,9 @@ impl Letter<'_> {
             (Some(sent), _) => self.enclose_described(sent)?,
             // The schema of the message is not known, so the letter has none either.
             (None, Content::Encoded { mut pieces, .. }) => {
-                let first_fields = postcard::to_allocvec(self).ok()?;
+                let first_fields = postcard::to_vec(self).ok()?;
                 pieces.insert(0, first_fields.into());
-                (pieces, Encoding::Letter(None))
+                (pieces, Encoding::Unknown)
             }
         };
 
@@ -110,16 +110,9 @@ impl Letter<'_> {
 
     /// As [`enclose`](Self::enclose), for a message with a known schema. Returns the pieces of the letter.
     fn enclose_described(&self, sent: Described) -> Option<(Vec<Bytes>, Encoding)> {
-        let is_named = sent.is_named();
         let letter = sent.enclose(self, "DeadLetter", "message")?;
         let schema = letter.prefix().into();
         let message = letter.message.into();
-
-        // Receivers of earlier versions can read a message without its schema, unless it is written with names.
-        if is_named {
-            Some((vec![schema, message], Encoding::SelfDescribing))
-        } else {
-            Some((vec![message], Encoding::Letter(Some(schema))))
-        }
+        Some((vec![schema, message], Encoding::SelfDescribing))
     }
 }

@@ -458,7 +458,7 @@ impl Dispatch<'_> {
         // A message that no receiver can decode waits a while for a new receiver. It does not wait if a caller or a
         // queue handles that outcome, or if the node stops.
         for message in unreadable {
-            if router.namespace.is_service() || router.choice.takes_back() || router.is_closed() {
+            if router.namespace.is_service() || router.choice.is_for_queue() || router.is_closed() {
                 self.give_up(message, Reason::Unreadable);
             } else {
                 let until = Instant::now() + router.peers.shared.config.times.lane;

@@ -10,13 +10,13 @@
 //! - A *shape* is a fingerprint of the serde calls of one value. Only a value with a new shape can extend the schema.
 //! - A type that postcard cannot represent is written *with names*, which is a self-describing encoding.
 //! - A *described* message begins with its own schema.
-//! - A *trace* lists the serde calls of one value, for receivers that are too old for schemas.
 //! - A *passed* object is the `Sender` of a private channel inside a value. This process keeps that channel open while
 //!   the sender is on its way, and so must learn the outcome of the message.
 
 use std::{
     any::TypeId,
     cell::{Cell, RefCell},
+    convert::Infallible,
     marker::PhantomData,
     panic::{AssertUnwindSafe, catch_unwind},
     sync::Arc,
@@ -202,27 +202,22 @@ struct OfType<'a, 'w, M> {
 
 impl<M> Flavor for OfType<'_, '_, M> {
     type Output = ();
+    type PushError = Infallible;
+    type FinalizeError = Infallible;
 
     #[inline]
-    fn try_push(&mut self, byte: u8) -> postcard::Result<()> {
+    fn try_push(&mut self, byte: u8) -> Result<(), Infallible> {
         self.writer.try_push(byte)
     }
 
     #[inline]
-    fn try_extend(&mut self, bytes: &[u8]) -> postcard::Result<()> {
+    fn try_extend(&mut self, bytes: &[u8]) -> Result<(), Infallible> {
         self.writer.try_extend(bytes)
     }
 
-    fn finalize(self) -> postcard::Result<()> {
+    fn finalize(self) -> Result<(), Infallible> {
         self.writer.finalize()
     }
-}
-
-/// Describes the type of a value, so that the receiver can compare it with its own.
-#[cold]
-pub(super) fn trace(value: &dyn Encodable) -> Vec<u8> {
-    let _encoding = EncodingGuard::begin(Purpose::Inspecting);
-    value.record_trace()
 }
 
 /// The encoded size of a value that stays in this process. Returns an error if the value cannot be encoded, as other
@@ -271,11 +266,6 @@ impl dyn Encodable + '_ {
             Described::new(self, &SentSchema::of(self.sent_type())).ok()
         }));
         described.unwrap_or_default()
-    }
-
-    /// Describes the type of the value for a receiver that knows no schemas. Empty if the value's `Serialize` panics.
-    pub(crate) fn trace(&self) -> Vec<u8> {
-        catch_unwind(AssertUnwindSafe(|| trace(self))).unwrap_or_default()
     }
 }
 

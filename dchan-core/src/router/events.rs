@@ -62,10 +62,10 @@ impl Router {
         // Jobs may stay for long, so their memory comes from a budget of its own.
         out.hold_as_jobs(&self.peers.shared.job_budget);
 
-        // A replicated queue asks for slots in advance, because a burst reaches only the workers that have lent some
+        // A queue asks for slots in advance, because a burst reaches only the workers that have lent some
         // before it. Once the worker has reclaimed slots for another lane, they are requested only for jobs that wait
         // (protocol rule 27).
-        if self.choice.is_fenced() && !out.lane.has_returned_credit() {
+        if self.choice.is_for_queue() && !out.lane.has_returned_credit() {
             out.lane.request_credit();
         }
     }

@@ -11,8 +11,7 @@
 //! - `Lost`: the lane was aborted after the message was sent, so the receiver may have begun it.
 //!
 //! To *give up* a message only means that it leaves this router. A job of a queue then returns to that queue, which may
-//! send it again. The router of any queue returns failed jobs. If the queue *takes back* its jobs, it also gets those
-//! that were lost or not begun.
+//! send it again.
 
 use std::time::Duration;
 
@@ -107,10 +106,10 @@ impl Circumstances<'_> {
         }
     }
 
-    /// Whether the router has stopped lending the jobs of a replicated queue. It gives up its lanes then, but their
+    /// Whether the router has stopped lending the jobs of a queue. It gives up its lanes then, but their
     /// workers are not lost: the next leader asks them.
     pub(super) fn has_resigned(&self) -> bool {
-        self.is_closed && self.choice.is_fenced()
+        self.is_closed && self.choice.is_for_queue()
     }
 
     /// Returns why the message cannot have another receiver, however many attempts it has left.
@@ -129,12 +128,12 @@ impl Circumstances<'_> {
         let is_bound = flags.is_withdrawn()
             || meta.receipt.as_ref().is_some_and(|receipt| receipt.is_withdrawn())
             || matches!(meta.destination, Destination::Only(_));
-        let takes_back = self.choice.takes_back();
+        let is_for_queue = self.choice.is_for_queue();
 
         match failure {
             // A queue schedules the next attempt itself.
             Some(failure @ (Failure::Failed(..) | Failure::Refused(_)))
-                if is_bound || self.choice.is_for_queue() =>
+                if is_bound || is_for_queue =>
             {
                 Some(Reason::Failed(failure.clone()))
             }
@@ -142,10 +141,8 @@ impl Circumstances<'_> {
             None | Some(Failure::Lost) if is_bound || self.has_resigned() => {
                 Some(Reason::NoReceiver)
             }
-            // Once the node stops, workers keep their jobs, and the next process of the queue asks for them.
-            Some(Failure::Lost) if takes_back && self.is_closed => Some(Reason::NoReceiver),
-            Some(Failure::Lost) if takes_back => Some(Reason::WorkerLost),
-            None if takes_back && !self.is_closed => Some(Reason::Recalled),
+            Some(Failure::Lost) if is_for_queue => Some(Reason::WorkerLost),
+            None if is_for_queue => Some(Reason::Recalled),
             _ => None,
         }
     }
@@ -226,7 +223,7 @@ impl Reason {
                 ledger.accepted = ledger.accepted.saturating_sub(1)
             }
             // A queue also keeps a job that has failed or cannot be sent, and decides its outcome itself.
-            _ if message.meta.is_queued() => {
+            _ if message.meta.loan.is_some() => {
                 ledger.accepted = ledger.accepted.saturating_sub(1);
             }
             Self::Failed(_) => ledger.dropped.failed += 1,

@@ -23,12 +23,11 @@
 
 mod handle;
 mod tally;
-mod types;
 
 use std::{
     collections::VecDeque,
     sync::{
-        Arc, Weak,
+        Arc, OnceLock, Weak,
         atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
     },
 };
@@ -38,7 +37,6 @@ use parking_lot::{Mutex, MutexGuard};
 use self::{
     handle::Handle,
     tally::{Tally, TrackedMessage},
-    types::LocalTypes,
 };
 use super::{
     LocalItem, Route, Router, admission::Claim, keys::KeySlot, route::Progress,
@@ -47,7 +45,7 @@ use super::{
 use crate::{
     NodeId, ReceiverId,
     id::JobOrigin,
-    inbox::{AckUrgency, Body, Core, Inbox, LocalSender},
+    inbox::{AckUrgency, AnnouncedType, Body, Core, Inbox, LocalSender},
     lane::{AccountId, Content, Copied, Encoding, Ledger, Message, Meta, Outcome, Returned},
     peers::Ahead,
     wire::{Flags, NackReason, ReceiverKind},
@@ -77,7 +75,8 @@ pub(crate) struct LocalLane {
     pub(super) ahead: Ahead,
     /// Where the last copies of broadcasts are in the lane. Changed under the lock of the inbox.
     copied: Mutex<Copied>,
-    types: LocalTypes,
+    /// The type of all messages that were encoded for another process, and then rerouted here with their schema.
+    described_type: OnceLock<Arc<AnnouncedType>>,
 }
 
 /// Which credit a message uses.
@@ -121,7 +120,7 @@ impl LocalLane {
                 open_calls: AtomicUsize::new(0),
                 ahead: Ahead::default(),
                 copied: Mutex::default(),
-                types: LocalTypes::default(),
+                described_type: OnceLock::new(),
             }
         });
         opened.is_some().then_some(lane)
@@ -357,12 +356,29 @@ impl LocalLane {
         // A message that was encoded for another process is checked against the receiver's type, as it would be there.
         message.content.prepend_schema();
         let bytes = message.size();
-        let announced_type = self.describe(core, &message.content);
+        let announced_type = self.type_of(&message.content);
 
         // The message begins a batch of its own, instead of joining the last one.
         let mut body = Some(into_body(message));
         core.put_local(self.id, bytes, announced_type, |_, _| body.take());
         Ok(())
+    }
+
+    /// The type by which the receiver decodes a message. `None` for a value, which needs no description.
+    fn type_of(&self, content: &Content) -> Option<Arc<AnnouncedType>> {
+        let Content::Encoded { encoding, .. } = content else {
+            return None;
+        };
+
+        // The upgrade succeeds, because the router is the caller.
+        let this_node = self.router.upgrade()?.peers.shared.me.id;
+        if *encoding != Encoding::SelfDescribing {
+            return Some(Arc::new(AnnouncedType::unknown(this_node)));
+        }
+        let described = self
+            .described_type
+            .get_or_init(|| Arc::new(AnnouncedType::in_messages(this_node)));
+        Some(described.clone())
     }
 
     /// Ends the lane: it accepts no more messages, and is removed when all are settled.
@@ -609,7 +625,7 @@ impl LocalLane {
 
 /// Converts a message to the form in which an inbox stores it.
 fn into_body(Message { flags, content, meta }: Message) -> Body {
-    let flags = if content.needs_schemas() {
+    let flags = if content.begins_with_schema() {
         flags.with(Flags::DESCRIBED)
     } else {
         flags
@@ -632,10 +648,7 @@ fn into_messages(body: Body) -> Vec<Message> {
                 Encoding::Unknown
             };
             let flags = flags.without(Flags::DESCRIBED);
-            let mut message = Message::encoded(flags, pieces, encoding, Meta::from_boxed(meta));
-            // The next receiver may be of an earlier version, which can read the message only without its schema.
-            message.content.detach_schema();
-            vec![message]
+            vec![Message::encoded(flags, pieces, encoding, Meta::from_boxed(meta))]
         }
         Body::Records(records) => records
             .map(|record| {

@@ -1,8 +1,7 @@
 //! Routes the jobs of durable queues, which store each job until it is done.
 //!
-//! The router of a queue differs from other routers in two ways. It sends only to workers, and a failed job returns to
-//! its queue, which schedules the next attempt. A job that a worker has returned or lost also returns to the queue if
-//! the queue [takes its jobs back](super::Choice::takes_back); otherwise another worker gets it at once.
+//! The router of a queue differs from other routers in two ways. It sends only to workers, and a job that a worker
+//! has failed, returned or lost goes back to its queue, which schedules the next attempt.
 //!
 //! Such a router opens a lane to each receiver (`state.lanes`), but only the receiver's answer shows whether it is a
 //! worker. Only then does the lane join the `routes`, from which messages choose.
@@ -52,18 +51,9 @@ impl Router {
         });
     }
 
-    /// Whether the router may put messages into this lane. A queue needs a worker that supports schemas (protocol rule
-    /// 47).
+    /// Whether the router may put messages into this lane. A queue needs a worker (protocol rule 47).
     pub(super) fn may_use(&self, route: &Route) -> bool {
-        if !self.choice.is_for_queue() {
-            return true;
-        }
-        match route {
-            Route::Remote(lane) => {
-                route.leads_to_worker() && lane.read(|out| out.lane.takes_schemas())
-            }
-            Route::Local(lane) => lane.leads_to_worker(),
-        }
+        !self.choice.is_for_queue() || route.leads_to_worker()
     }
 
     /// Adds a lane to the routes of a queue, if its receiver's answer shows that the queue [may use](Self::may_use) it.
@@ -111,7 +101,7 @@ impl Router {
         self.abandon_backlog();
     }
 
-    /// Closes the router of a replicated queue whose leader has stopped lending, while the node goes on. Gives up all
+    /// Closes the router of a queue whose leader has stopped lending, while the node goes on. Gives up all
     /// lanes, also those within this process.
     pub(crate) fn resign(&self) {
         self.close();

@@ -145,7 +145,7 @@ impl Router {
                     return true;
                 }
 
-                // Only the server's first answer tells whether it understands schemas and headers.
+                // Only the server's first answer tells how large a request may be.
                 if route.has_ever_answered() && place.is_next() {
                     found = self.put_request(&destination, &route, message, Claim::FirstInLine);
                 }

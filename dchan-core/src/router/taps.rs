@@ -1,7 +1,7 @@
 //! Mirrors all messages of a channel to the observers that [tap](crate::Node::tap) it.
 //!
-//! Taps are receivers on a separate channel, so that nodes of earlier versions never send them messages. The router of
-//! that channel gets an encoded copy of each message that the tapped router accepts.
+//! Taps are receivers on a separate channel, so that they take no message from the real receivers. The router of that
+//! channel gets an encoded copy of each message that the tapped router accepts.
 
 use std::sync::{
     Arc,
@@ -26,8 +26,7 @@ pub(super) struct Taps {
     router: Mutex<Option<Arc<Router>>>,
 }
 
-/// The copy of a message for all taps. Its pieces begin with their schema, because it goes to many lanes. Nodes that do
-/// not support schemas have no taps.
+/// The copy of a message for all taps. Its pieces begin with their schema, because it goes to many lanes.
 pub(crate) struct TapCopy {
     pieces: Vec<Bytes>,
     headers: Headers,

@@ -121,7 +121,7 @@ impl Authority {
     /// Issues a certificate for any host of the named cluster. It is valid as long as those of [`issue`](Self::issue).
     ///
     /// Any number of nodes can share it, and each may advertise any address. Its holder can therefore impersonate every
-    /// node of the cluster. Nodes of dchan 0.3 or earlier refuse it, so upgrade all nodes first.
+    /// node of the cluster.
     ///
     /// ```
     /// use dchan_core::tls::{Authority, Tls};
@@ -146,8 +146,7 @@ impl Authority {
     /// Issues a client certificate for a browser, which opens the dashboard of the named cluster without its actions. It
     /// is valid as long as those of [`issue`](Self::issue).
     ///
-    /// No node accepts its holder as a peer. The dashboards of dchan 0.4 to 0.7 refuse it, but that of 0.3 gives its
-    /// actions to every certificate of the CA.
+    /// No node accepts its holder as a peer.
     ///
     /// # Errors
     ///

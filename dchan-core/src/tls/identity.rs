@@ -70,8 +70,7 @@ const NO_APPLICATION_PROTOCOL: u8 = 120;
 pub fn explain(alert: u8) -> &'static str {
     match alert {
         BAD_CERTIFICATE | CERTIFICATE_UNKNOWN => {
-            "the peer does not accept our certificate: is it for the host that the peer dialled? If it is for any \
-             host, upgrade all nodes first: dchan 0.3 and earlier refuse such a certificate"
+            "the peer does not accept our certificate: is it for the host that the peer dialled?"
         }
         CERTIFICATE_EXPIRED => "the peer says that our certificate is expired, or not valid yet",
         UNKNOWN_CA | DECRYPT_ERROR => {

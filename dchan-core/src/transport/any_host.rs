@@ -3,7 +3,7 @@
 //! It contains characters that no host can have, so it never matches an address, and no host can be taken for it.
 //!
 //! The URI of a *viewer* of the dashboard has the same beginning, and then a slash, which no encoded name has. Nodes take
-//! it for that of another cluster and refuse it, also in releases that know no viewers.
+//! it for that of another cluster and refuse it.
 
 const PREFIX: &str = "dchan://any-host/";
 const VIEWER_PREFIX: &str = "dchan://any-host/viewer/";

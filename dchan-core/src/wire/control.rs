@@ -68,7 +68,7 @@ pub(crate) enum Control {
     Counted(Counted),
     /// A message about a stream of broadcasts.
     Tree(TreeNote),
-    /// As [`Notice::View`](super::Notice::View), for the reports that follow. It needs the feature `MANY_PEERS`.
+    /// As [`Notice::View`](super::Notice::View), for the reports that follow.
     View(Version),
 }
 
@@ -84,6 +84,8 @@ pub(crate) enum ReceiverKind {
 }
 
 /// Identifies a node in the handshake.
+///
+/// A refusal of the version contains a hello, and must be readable by nodes of all versions. So this encoding is fixed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Hello {
     pub(crate) version: u16,
@@ -208,12 +210,8 @@ impl Refusal {
 
 /// Describes a certificate that does not cover `host`.
 fn describe_names(names: &[String], host: &str) -> String {
-    // Released nodes do not read URIs, so they find no name in a certificate for any host.
     if names.is_empty() {
-        return format!(
-            "the certificate names no host, and its node advertises {host}: dchan 0.3 and earlier refuse a \
-             certificate for any host, so upgrade all nodes first"
-        );
+        return format!("the certificate names no host, and its node advertises {host}");
     }
     format!("the certificate is for {}, and its node advertises {host}", names.join(", "))
 }
@@ -349,11 +347,6 @@ mod tests {
             decoded.push(control);
         }
         assert_eq!(decoded, all);
-    }
-
-    #[test]
-    fn a_version_of_the_view_has_these_bytes() {
-        assert_eq!(Control::View(Version(7)).encode(Vec::new()), [18, 7]);
     }
 
     #[test]

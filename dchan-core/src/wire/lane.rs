@@ -12,10 +12,7 @@ use bytes::{Buf, BufMut, Bytes};
 use serde::{Deserialize, Serialize};
 
 use super::{Flags, Records, Reference, WireError, encode};
-use crate::{
-    Frame, Namespace, ReceiverId, Version,
-    codec::{schema::MAX_SCHEMA_BYTES, trace},
-};
+use crate::{Frame, Namespace, ReceiverId, Version, codec::schema::MAX_SCHEMA_BYTES};
 
 /// The length of a data frame's header, in bytes. Records follow it.
 pub(crate) const HEADER: usize = 1 + DATA_FIELDS;
@@ -36,7 +33,7 @@ const CHUNK_KIND: u8 = 3;
 const WANT: u8 = 4;
 const FIN: u8 = 5;
 const CLOSED_ACK: u8 = 6;
-const MESSAGE_TYPE: u8 = 7;
+const UNKNOWN_TYPE: u8 = 7;
 const TYPE_SCHEMA: u8 = 8;
 const NOTICE: u8 = 9;
 const REFERENCE: u8 = 10;
@@ -56,9 +53,9 @@ pub(crate) enum LaneFrame {
     Fin,
     /// Confirms [`Closed`](super::Closed).
     ClosedAck,
-    /// The type of the messages that follow.
-    MessageType(MessageType),
-    /// The type of the messages that follow, with its schema, for a receiver that supports schema evolution.
+    /// The messages that follow were rerouted, and the sending node does not know their type.
+    UnknownType,
+    /// The type of the messages that follow, with its schema.
     TypeSchema(TypeSchema),
     /// A notification that is ordered with the messages of the lane.
     Notice(Notice),
@@ -80,27 +77,35 @@ pub(crate) enum Notice {
     BlockedByPermits { limit: u64 },
 }
 
-/// The type of the messages that follow in this lane, until the next frame of this kind.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct MessageType {
-    /// The number of the type in this lane, from 1 on. 0 means that the type is not announced.
-    pub(crate) number: u8,
-    /// The trace (see `codec::trace`) of the next message. Empty if this type was announced before.
-    pub(crate) trace: Bytes,
-}
-
-impl MessageType {
-    /// The maximum number of types that are announced in one lane.
-    pub(crate) const MAX_TYPES: u8 = 8;
-}
-
-/// The type of the messages that follow in this lane, until the next frame of this kind or a [`MessageType`].
+/// The type of the messages that follow in this lane, until the next frame of this kind or [`LaneFrame::UnknownType`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct TypeSchema {
     /// The number of the type in this lane, from 1 on. 0 means that each message begins with its schema.
     pub(crate) number: u8,
     /// The schema entries of this type that were not announced before (see `codec::schema`), concatenated.
     pub(crate) update: Bytes,
+}
+
+impl TypeSchema {
+    /// The maximum number of types that are announced in one lane.
+    pub(crate) const MAX_TYPES: u8 = 8;
+
+    /// Parses the announcement from a frame without its kind.
+    fn take(payload: &Bytes) -> Result<Self, WireError> {
+        let Some(&number) = payload.first() else {
+            // The error counts the kind, as a part of the frame.
+            return Err(WireError::Short { expected: 2, found: 1 });
+        };
+
+        let update = payload.slice(1..);
+        if update.len() > MAX_SCHEMA_BYTES {
+            return Err(WireError::TooLarge {
+                expected: MAX_SCHEMA_BYTES as u64,
+                found: update.len() as u64,
+            });
+        }
+        Ok(Self { number, update })
+    }
 }
 
 /// Starts a lane, or resumes it in a new connection.
@@ -117,8 +122,7 @@ pub(crate) struct Attach {
 }
 
 impl Attach {
-    /// A sentinel for `settled`: the sending node has abandoned the lane, and messages may have been lost. Nodes that
-    /// do not know the sentinel read it as a number, and the `Fin` that follows ends the lane.
+    /// A sentinel for `settled`: the sending node has abandoned the lane, and messages may have been lost.
     pub(crate) const GIVEN_UP: u64 = u64::MAX;
 }
 
@@ -283,7 +287,7 @@ impl LaneFrame {
             | Self::Want(_)
             | Self::Fin
             | Self::ClosedAck
-            | Self::MessageType(_)
+            | Self::UnknownType
             | Self::TypeSchema(_)
             | Self::Notice(_) => 0,
         }
@@ -306,9 +310,7 @@ impl LaneFrame {
             Self::Notice(notice) => encode(notice, vec![NOTICE]),
             Self::Fin => vec![FIN],
             Self::ClosedAck => vec![CLOSED_ACK],
-            Self::MessageType(message_type) => {
-                [&[MESSAGE_TYPE, message_type.number][..], &message_type.trace].concat()
-            }
+            Self::UnknownType => vec![UNKNOWN_TYPE],
             Self::TypeSchema(TypeSchema { number, update }) => {
                 [&[TYPE_SCHEMA, *number][..], update].concat()
             }
@@ -338,35 +340,11 @@ impl LaneFrame {
             NOTICE => Ok(Self::Notice(decode_all("notice", &payload)?)),
             FIN => Ok(Self::Fin),
             CLOSED_ACK => Ok(Self::ClosedAck),
-            MESSAGE_TYPE => {
-                let (number, trace) = take_type(&payload, trace::MAX_TRACE_BYTES)?;
-                Ok(Self::MessageType(MessageType { number, trace }))
-            }
-            TYPE_SCHEMA => {
-                let (number, update) = take_type(&payload, MAX_SCHEMA_BYTES)?;
-                Ok(Self::TypeSchema(TypeSchema { number, update }))
-            }
+            UNKNOWN_TYPE => Ok(Self::UnknownType),
+            TYPE_SCHEMA => Ok(Self::TypeSchema(TypeSchema::take(&payload)?)),
             kind => Err(WireError::UnknownKind { kind }),
         }
     }
-}
-
-/// Splits the number of a type from its description, which may have `max_len` bytes. `payload` is a frame without its
-/// kind.
-fn take_type(payload: &Bytes, max_len: usize) -> Result<(u8, Bytes), WireError> {
-    let Some(&number) = payload.first() else {
-        // The error counts the kind, as a part of the frame.
-        return Err(WireError::Short { expected: 2, found: 1 });
-    };
-
-    let description = payload.slice(1..);
-    if description.len() > max_len {
-        return Err(WireError::TooLarge {
-            expected: max_len as u64,
-            found: description.len() as u64,
-        });
-    }
-    Ok((number, description))
 }
 
 /// Decodes a value. Fails if bytes are left after it. `what` names the value in the error.
@@ -382,15 +360,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn notices_have_the_documented_bytes() {
-        let missed = Notice::Missed { stream: 5, next: 300 };
-        for (notice, bytes) in [
-            (Notice::View(Version(7)), &[9, 0, 7][..]),
-            (missed, &[9, 1, 5, 0xac, 2]),
-            (Notice::BlockedByPermits { limit: 4 }, &[9, 3, 4]),
+    fn notices_are_read_as_they_were_written() {
+        for notice in [
+            Notice::View(Version(7)),
+            Notice::Missed { stream: 5, next: 300 },
+            Notice::Unlisted,
+            Notice::BlockedByPermits { limit: 4 },
         ] {
             let encoded = LaneFrame::Notice(notice).encode_plain().unwrap();
-            assert_eq!(encoded, bytes);
             assert!(
                 matches!(LaneFrame::decode(encoded), Ok(LaneFrame::Notice(found)) if found == notice)
             );

@@ -3,7 +3,6 @@
 //! Decoders never trust a length that a peer announces. They only decode bytes that have actually arrived.
 
 mod control;
-mod features;
 mod heartbeat;
 mod lane;
 mod record;
@@ -16,11 +15,8 @@ mod tree;
 use crate::Breach;
 
 pub(crate) use control::{Closed, Control, Credit, Hello, ReceiverKind, Refusal, Resumed, shown};
-pub(crate) use features::Features;
 pub(crate) use heartbeat::Heartbeat;
-pub(crate) use lane::{
-    Attach, Chunk, DataHeader, HEADER, LaneFrame, MessageType, Notice, TypeSchema, Want,
-};
+pub(crate) use lane::{Attach, Chunk, DataHeader, HEADER, LaneFrame, Notice, TypeSchema, Want};
 pub(crate) use record::{
     Flags, RECORD_HEADER, Record, RecordCursor, Records, check_headers, put_record_header,
     withdraw_record,
@@ -30,7 +26,7 @@ pub(crate) use skipped::Skipped;
 pub(crate) use tree::{Digest, Order, Part, Reference, Status, StreamId, Ticket, TreeNote};
 
 /// The protocol version. Nodes with different versions refuse each other.
-pub(crate) const VERSION: u16 = 1;
+pub(crate) const VERSION: u16 = 2;
 
 /// Messages above this size, in bytes, are split into chunks of this size. It is slightly more than 64 KiB, because
 /// payload sizes are often powers of two, and a 64 KiB payload plus its own header would cost 50% more in two frames.
@@ -68,28 +64,7 @@ impl WireError {
 /// or earlier control messages.
 fn encode<T: serde::Serialize>(value: &T, mut out: Vec<u8>) -> Vec<u8> {
     // These types cannot fail to encode: they have no sequences of unknown length.
-    let encoded = postcard::serialize_with_flavor(value, Append(&mut out));
+    let encoded = postcard::serialize_with_flavor(value, &mut out);
     debug_assert!(encoded.is_ok());
     out
-}
-
-/// Makes postcard write to the end of a vector.
-struct Append<'a>(&'a mut Vec<u8>);
-
-impl postcard::ser_flavors::Flavor for Append<'_> {
-    type Output = ();
-
-    fn try_push(&mut self, byte: u8) -> postcard::Result<()> {
-        self.0.push(byte);
-        Ok(())
-    }
-
-    fn try_extend(&mut self, bytes: &[u8]) -> postcard::Result<()> {
-        self.0.extend_from_slice(bytes);
-        Ok(())
-    }
-
-    fn finalize(self) -> postcard::Result<()> {
-        Ok(())
-    }
 }

@@ -23,8 +23,8 @@ const LENGTH_MASK: u32 = (1 << LENGTH_BITS) - 1;
 pub(crate) struct Flags(u16);
 
 impl Flags {
-    /// A [block of headers](HeaderBlock) precedes the message. Only for peers with
-    /// [`Features::HEADERS`](super::Features::HEADERS). Set only in frames, and cleared when the block is removed.
+    /// A [block of headers](HeaderBlock) precedes the message. Set only in frames, and cleared when the block is
+    /// removed.
     pub(crate) const HEADERS: Flags = Flags(1);
     /// The sender holds a `Receipt` for the message, with which it can wait until the message is taken.
     pub(crate) const TRACKED: Flags = Flags::of_byte(1);
@@ -48,7 +48,7 @@ impl Flags {
     /// is never [`AT_LEAST_ONCE`](Self::AT_LEAST_ONCE), and has none.
     pub(crate) const COPY: Flags = Flags::of_byte(0x10);
 
-    /// The position of the bits that count earlier attempts. Nodes of the first release ignore them.
+    /// The position of the bits that count earlier attempts.
     const ATTEMPTS_SHIFT: u32 = 5;
     /// The highest number of attempts that can be counted.
     pub(crate) const MAX_ATTEMPTS: u8 = 15;

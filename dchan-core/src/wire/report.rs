@@ -7,14 +7,12 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::Features;
 use crate::LaneId;
 
 /// The size in memory that is counted for a run of finished jobs, and for a nacked job without its reason.
 const OUTCOME_BYTES: usize = 16;
 
-/// The outcomes of jobs of one lane, by message number. It is sent only to peers that have announced
-/// [`Features::WORK`].
+/// The outcomes of jobs of one lane, by message number.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) struct Report {
     pub(crate) lane: LaneId,
@@ -38,8 +36,7 @@ pub(crate) enum NackReason {
     Refused(String),
     /// The message cannot be decoded.
     Undecodable,
-    /// As `Failed`, with the time in milliseconds after which the next attempt may begin. Sent only to peers that have
-    /// announced [`Features::DELAYS`].
+    /// As `Failed`, with the time in milliseconds after which the next attempt may begin.
     Later(String, u64),
 }
 
@@ -54,8 +51,7 @@ pub(crate) struct ReportAck {
     pub(crate) counted: bool,
 }
 
-/// Jobs that a worker has finished after their lane was given up. Sent only to peers that have announced
-/// [`Features::LATE_OUTCOMES`].
+/// Jobs that a worker has finished after their lane was given up.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct LateDone {
     pub(crate) lane: LaneId,
@@ -64,8 +60,7 @@ pub(crate) struct LateDone {
 }
 
 /// Tells a worker whether its completion of certain jobs was counted. It answers [`LateDone`], and precedes the
-/// acknowledgement of a [`Report`] with jobs that another worker had finished first. It is sent only to peers that have
-/// announced [`Features::LATE_OUTCOMES`].
+/// acknowledgement of a [`Report`] with jobs that another worker had finished first.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Counted {
     pub(crate) lane: LaneId,
@@ -78,20 +73,6 @@ pub(crate) struct Counted {
 impl Report {
     /// The longest reason that is sent, in bytes.
     pub(crate) const MAX_REASON_BYTES: usize = 1000;
-
-    /// Downgrades the report for a peer that has announced `features`. An older peer retries delayed jobs at once.
-    pub(crate) fn for_peer(mut self, features: Features) -> Self {
-        if features.has(Features::DELAYS) {
-            return self;
-        }
-
-        for (_, why) in &mut self.nacked {
-            if let NackReason::Later(reason, _) = why {
-                *why = NackReason::Failed(std::mem::take(reason));
-            }
-        }
-        self
-    }
 
     /// One more than the highest job number in this report; 0 if it has no outcomes.
     pub(crate) fn end(&self) -> u64 {

@@ -1,12 +1,12 @@
 //! Why an attempt has ended without success. Only its reason is sent and stored, so the cause is parsed from that text.
 //!
-//! Data directories and the nodes of other releases have these texts, so they never change.
+//! Data directories have these texts, so they never change.
 
-/// The reason with which a worker asks for a delay that uses no attempt. Earlier releases count an attempt for it.
+/// The reason with which a worker asks for a delay that uses no attempt.
 pub const SNOOZED: &str = "its worker has snoozed it";
 
 /// The reason of an attempt that was ended for the sake of another job. Such an attempt does not count, unless it was
-/// the last one. Releases up to 0.5 always count it.
+/// the last one.
 pub const INTERRUPTED: &str = "its command was ended because of another job";
 
 /// The reason that a worker gives for a handler that was still running at the end of a shutdown.

@@ -246,8 +246,7 @@ impl RawReceiver {
         on_delivery();
 
         let settles_on_next = self.settings.settle_on_next;
-        self.batch =
-            Some(DecodedBatch::new(batch, &self.inbox.namespace, settles_on_next, self.own_values));
+        self.batch = Some(DecodedBatch::new(batch, settles_on_next, self.own_values));
         self.consumed = Volume::default();
         self.returned = 0;
         self.must_charge_budget = true;

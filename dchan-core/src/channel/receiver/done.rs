@@ -17,8 +17,7 @@ impl<T: Send + 'static> Receiver<T> {
     ///
     /// Before the receiver of a named channel closes, it asks every node in the view for senders that have not reached
     /// it yet. It leaves out a node that it cannot reach within [`Times::silence`](crate::Times::silence), and logs a
-    /// warning. Nodes of version 0.6 and earlier cannot be asked, so their senders count only once they have reached the
-    /// receiver: let those call [`wait_for_receivers`](crate::Sender::wait_for_receivers) before any sender finishes.
+    /// warning.
     ///
     /// If a sending node is lost instead, for example because its process was killed, `recv` returns
     /// [`RecvError::SenderLost`](crate::RecvError::SenderLost). This happens once the node has been disconnected for

@@ -12,11 +12,7 @@ use super::{Delivery, RawReceiver, Receiver};
 use crate::{
     Headers, NodeId, RecvError,
     channel::decode::ValueSlot,
-    codec::{
-        Matching,
-        schema::{DecodeSlot, Misfit, ReceivedType},
-        trace::TypeMatch,
-    },
+    codec::schema::{DecodeSlot, Misfit, ReceivedType},
     inbox::Inbox,
     lane::{CopyMark, ErasedQueue},
     router::LocalItem,
@@ -147,16 +143,11 @@ impl DecodeSlot for FilteringSlot<'_> {
         announced: &ReceivedType,
         message: &[u8],
         type_key: u64,
-        matching: Matching,
-    ) -> Result<Option<String>, Misfit> {
+    ) -> Result<(), Misfit> {
         if !self.is_accepted {
-            return Ok(None);
+            return Ok(());
         }
         self.bytes = message.len();
-        self.slot.decode_as(announced, message, type_key, matching)
-    }
-
-    fn compare(&self, trace: &[u8], message: &[u8]) -> TypeMatch {
-        self.slot.compare(trace, message)
+        self.slot.decode_as(announced, message, type_key)
     }
 }

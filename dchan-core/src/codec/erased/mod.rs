@@ -1,10 +1,9 @@
 //! Type erasure for the deserializers that are off the hot path.
 //!
 //! The compiler generates a `Deserialize` implementation once for each deserializer, and its visitors once for each
-//! kind of list or map that a deserializer offers. For the [schema reader](super::schema) and the [trace
-//! comparison](super::trace), that would be thousands of functions for each message type, in the user's crate. This
-//! module puts trait objects between the two sides: [`typed`] is compiled once for each message type, and [`source`]
-//! once for each deserializer, in this crate.
+//! kind of list or map that a deserializer offers. For the [schema reader](super::schema), that would be thousands of
+//! functions for each message type, in the user's crate. This module puts trait objects between the two sides:
+//! [`typed`] is compiled once for each message type, and [`source`] once for each deserializer, in this crate.
 //!
 //! One value crosses the boundary like this:
 //!

@@ -29,11 +29,11 @@ impl Described {
 
         let mut schema = Vec::new();
         for entry in &entries {
-            schema.extend(postcard::to_allocvec(entry).ok()?);
+            schema.extend(postcard::to_vec(entry).ok()?);
         }
 
         // postcard writes a struct as its fields in a row, so the message only needs to be appended.
-        let first_fields = postcard::to_allocvec(others).ok()?;
+        let first_fields = postcard::to_vec(others).ok()?;
         let message = [first_fields, self.message].concat();
         Some(Self { schema, message })
     }

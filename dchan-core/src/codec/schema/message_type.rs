@@ -4,6 +4,8 @@
 //! are all that the codec needs of a type, so that the code which calls them is not generic. For the same reason, their
 //! implementations use `match` rather than the generic methods of `Result`.
 
+use std::convert::Infallible;
+
 use postcard::ser_flavors::Flavor;
 use serde::{Serialize, de::DeserializeOwned};
 
@@ -12,11 +14,7 @@ use super::{
     learn::{Learner, NeedsNames},
     names,
 };
-use crate::codec::{
-    self, EncodeError, Matching,
-    shape::Shape,
-    trace::{self, TypeMatch},
-};
+use crate::codec::{self, EncodeError, shape::Shape};
 
 /// A value that can be encoded in each of the ways that the codec has.
 pub(crate) trait Serializable {
@@ -28,8 +26,6 @@ pub(crate) trait Serializable {
     fn write_named(&self, to: &mut dyn ByteSink) -> Result<(), EncodeError>;
     /// Extends a schema by the value. See [`Learner::visit`].
     fn teach(&self, learner: &mut Learner) -> Result<Shape, NeedsNames>;
-    /// Returns the [trace] of the value: the description of its type for nodes that do not support schemas.
-    fn record_trace(&self) -> Vec<u8>;
 }
 
 impl<T: Serialize> Serializable for T {
@@ -51,27 +47,19 @@ impl<T: Serialize> Serializable for T {
     fn teach(&self, learner: &mut Learner) -> Result<Shape, NeedsNames> {
         learner.visit(self)
     }
-
-    fn record_trace(&self) -> Vec<u8> {
-        trace::trace(self)
-    }
 }
 
 /// A variable that a message can be decoded into. It is empty before, and stays empty if decoding fails.
 pub(crate) trait DecodeSlot {
     /// Decodes a message with postcard alone, and returns whether that has succeeded.
     fn decode_plain(&mut self, message: &[u8]) -> bool;
-    /// Decodes a message of an announced type, as [`ReceivedType::decode_as`] does. Returns a description of the fields
-    /// that were matched by position, if any were.
+    /// Decodes a message of an announced type, as [`ReceivedType::decode_as`] does.
     fn decode_as(
         &mut self,
         announced: &ReceivedType,
         message: &[u8],
         type_key: u64,
-        matching: Matching,
-    ) -> Result<Option<String>, Misfit>;
-    /// [Compares](trace::compare) the type of the variable with the trace of a message.
-    fn compare(&self, trace: &[u8], message: &[u8]) -> TypeMatch;
+    ) -> Result<(), Misfit>;
 }
 
 impl<T: DeserializeOwned> DecodeSlot for Option<T> {
@@ -85,19 +73,14 @@ impl<T: DeserializeOwned> DecodeSlot for Option<T> {
         announced: &ReceivedType,
         message: &[u8],
         type_key: u64,
-        matching: Matching,
-    ) -> Result<Option<String>, Misfit> {
-        match announced.decode_as(message, type_key, matching) {
-            Ok(read) => {
-                *self = Some(read.value);
-                Ok(read.renamed)
+    ) -> Result<(), Misfit> {
+        match announced.decode_as(message, type_key) {
+            Ok(value) => {
+                *self = Some(value);
+                Ok(())
             }
             Err(why) => Err(why),
         }
-    }
-
-    fn compare(&self, trace: &[u8], message: &[u8]) -> TypeMatch {
-        trace::compare::<T>(trace, message)
     }
 }
 
@@ -133,20 +116,22 @@ impl ByteSink for ByteCount {
 
 impl Flavor for &mut (dyn ByteSink + '_) {
     type Output = ();
+    type PushError = Infallible;
+    type FinalizeError = Infallible;
 
     #[inline]
-    fn try_push(&mut self, byte: u8) -> postcard::Result<()> {
+    fn try_push(&mut self, byte: u8) -> Result<(), Infallible> {
         self.put_byte(byte);
         Ok(())
     }
 
     #[inline]
-    fn try_extend(&mut self, bytes: &[u8]) -> postcard::Result<()> {
+    fn try_extend(&mut self, bytes: &[u8]) -> Result<(), Infallible> {
         self.put_bytes(bytes);
         Ok(())
     }
 
-    fn finalize(self) -> postcard::Result<()> {
+    fn finalize(self) -> Result<(), Infallible> {
         Ok(())
     }
 }

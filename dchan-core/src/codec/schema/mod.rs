@@ -24,14 +24,13 @@ mod stored;
 #[cfg(test)]
 mod tests;
 mod text_form;
-mod to_trace;
 
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::{
     known::{MAX_SCHEMA_BYTES, Schema},
     message_type::{ByteCount, ByteSink, DecodeSlot, Serializable},
-    received::{Decoded, InlineSchema, ReceivedType, decode_by, decode_described, split_described},
+    received::{InlineSchema, ReceivedType, decode_described, split_described},
     sent::{Described, SentSchema, named_prefix},
 };
 pub use self::{

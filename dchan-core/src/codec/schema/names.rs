@@ -9,14 +9,14 @@
 //! - The first occurrence of a name in a message is written as 0, its length and its text. Later occurrences are
 //!   written as the name's index in order of first occurrence, starting at 2.
 
-use postcard::{Serializer as Postcard, ser_flavors::Flavor};
+use postcard::Serializer as Postcard;
 use serde::ser::{
     Serialize, SerializeMap, SerializeSeq, SerializeStruct, SerializeStructVariant, SerializeTuple,
     SerializeTupleStruct, SerializeTupleVariant, Serializer,
 };
 
 use super::Leaf;
-use crate::codec::{EncodeError, MAX_DEPTH};
+use crate::codec::{Buffer, EncodeError, MAX_DEPTH};
 
 // The tags of the values that are not primitive. They are above the tags of all `Leaf`s.
 pub(super) const NONE: u8 = 32;
@@ -36,13 +36,13 @@ pub(super) const NO_NAME: u32 = 1;
 pub(super) const FIRST_NAME: u32 = 2;
 
 /// Writes a value into the output `into`.
-pub(crate) fn encode<T: Serialize + ?Sized, F: Flavor>(
+pub(crate) fn encode<T: Serialize + ?Sized, F: Buffer>(
     value: &T,
     into: F,
 ) -> Result<F::Output, EncodeError> {
-    let mut to = Postcard { output: into };
+    let mut to = Postcard::from_flavor(into);
     value.serialize(&mut Writer { to: &mut to, names: Vec::new(), depth: MAX_DEPTH })?;
-    Ok(to.output.finalize()?)
+    Ok(to.finalize()?)
 }
 
 /// Returns the elements of an encoded message that is a list of `u8`. `None` for any other message, and for an empty
@@ -70,7 +70,7 @@ impl serde::ser::Error for EncodeError {
 }
 
 /// The serializer of the names encoding.
-struct Writer<'a, F: Flavor> {
+struct Writer<'a, F: Buffer> {
     to: &'a mut Postcard<F>,
     /// The address and length of each name written so far. Comparing these is faster than comparing the strings.
     names: Vec<(usize, usize)>,
@@ -78,14 +78,14 @@ struct Writer<'a, F: Flavor> {
     depth: u32,
 }
 
-impl<F: Flavor> Writer<'_, F> {
+impl<F: Buffer> Writer<'_, F> {
     /// Writes a value with postcard, without a tag.
     fn put<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), EncodeError> {
         Ok(value.serialize(&mut *self.to)?)
     }
 
     fn put_tag(&mut self, tag: u8) -> Result<(), EncodeError> {
-        Ok(self.to.output.try_push(tag)?)
+        self.put(&tag)
     }
 
     /// Writes a name in full if it is new in this message, and otherwise its number.
@@ -148,7 +148,7 @@ macro_rules! leaves {
     };
 }
 
-impl<F: Flavor> Serializer for &mut Writer<'_, F> {
+impl<F: Buffer> Serializer for &mut Writer<'_, F> {
     type Ok = ();
     type Error = EncodeError;
     type SerializeSeq = Self;
@@ -285,7 +285,7 @@ impl<F: Flavor> Serializer for &mut Writer<'_, F> {
 macro_rules! parts {
     ($($part:ident: $($name:ident)*;)*) => {
         $(
-            impl<F: Flavor> $part for &mut Writer<'_, F> {
+            impl<F: Buffer> $part for &mut Writer<'_, F> {
                 type Ok = ();
                 type Error = EncodeError;
 
@@ -316,7 +316,7 @@ parts! {
 macro_rules! fields {
     ($($part:ident)*) => {
         $(
-            impl<F: Flavor> $part for &mut Writer<'_, F> {
+            impl<F: Buffer> $part for &mut Writer<'_, F> {
                 type Ok = ();
                 type Error = EncodeError;
 

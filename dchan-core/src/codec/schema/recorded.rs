@@ -2,15 +2,14 @@
 
 use serde::{Serialize, de::DeserializeOwned};
 
-use super::{Decoded, Misfit, NotStorable, SentSchema, StoredMessage, decode_described};
+use super::{Misfit, NotStorable, SentSchema, StoredMessage, decode_described};
 
 /// Returns the value that a receiver of type `R` would get for `message`, or the reason why the types are incompatible.
 ///
 /// Use this to test schema evolution: keep the message types of your previous version, and check that the old and new
 /// types can be received as each other.
 ///
-/// The message is decoded by the same code that receivers use. If a receiver would match fields by position and log a
-/// warning, this function returns an error.
+/// The message is decoded by the same code that receivers use.
 pub fn received_as<R: DeserializeOwned>(message: &impl Serialize) -> Result<R, Misfit> {
     match record(message) {
         Ok(recorded) => replay(&recorded),
@@ -31,13 +30,7 @@ pub fn record(message: &impl Serialize) -> Result<Vec<u8>, NotStorable> {
 /// Decodes a message that an earlier version [recorded](record). Returns the value that a receiver of type `R` would
 /// get, or the reason why the types are incompatible. Later versions of dchan can read the same files.
 ///
-/// The message is decoded by the same code that receivers use. If a receiver would match fields by position and log a
-/// warning, this function returns an error.
+/// The message is decoded by the same code that receivers use.
 pub fn replay<R: DeserializeOwned>(recorded: &[u8]) -> Result<R, Misfit> {
-    match decode_described(recorded)? {
-        Decoded { value, renamed: None } => Ok(value),
-        Decoded { renamed: Some(why), .. } => {
-            Err(Misfit(format!("{why}: add an alias, as names may be read by their position")))
-        }
-    }
+    decode_described(recorded)
 }

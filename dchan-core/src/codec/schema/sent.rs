@@ -19,13 +19,10 @@ use std::{
 use parking_lot::{Mutex, RwLock};
 
 use super::{
-    DecodeSlot, InlineSchema, MAX_SCHEMA_BYTES, MESSAGE_TYPE, Misfit, Node, Schema, Serializable,
-    learn::Learner, to_trace::trace_of,
+    DecodeSlot, InlineSchema, MAX_SCHEMA_BYTES, MESSAGE_TYPE, Misfit, Node, Serializable,
+    learn::Learner,
 };
-use crate::{
-    base::environment,
-    codec::{EncodeError, Matching},
-};
+use crate::{base::environment, codec::EncodeError};
 
 /// The maximum number of cached shapes per type. A value with any other shape is traversed again on every send.
 const MAX_CACHED_SHAPES: usize = 4096;
@@ -121,18 +118,6 @@ impl SentSchema {
         self.learned.lock().log.get(from..).unwrap_or_default().to_vec()
     }
 
-    /// Returns the decoded schema, for a receiver in this process.
-    pub(crate) fn schema(&self) -> Schema {
-        let mut schema = Schema::default();
-        let merged = schema.merge(&self.learned.lock().log);
-        match merged {
-            Ok(()) => schema,
-            // A log written by this process is valid. If it were not, the empty schema would make each of its messages
-            // report a decoding error.
-            Err(_) => Schema::default(),
-        }
-    }
-
     /// Returns an encoded message of this type together with the whole schema.
     pub(crate) fn describe(&self, message: Vec<u8>) -> Described {
         Described { schema: self.log_from(0), message }
@@ -141,11 +126,6 @@ impl SentSchema {
     /// Returns the prefix for a message of this type that carries its schema inline.
     pub(crate) fn prefix(&self) -> Vec<u8> {
         with_length(&self.learned.lock().log)
-    }
-
-    /// Returns the type trace of a message of this type, for a receiver that does not support schemas.
-    pub(crate) fn trace_of(&self, message: &[u8]) -> Vec<u8> {
-        trace_of(&self.schema(), message)
     }
 }
 
@@ -168,7 +148,7 @@ impl Learned {
 
         let old_len = self.log.len();
         for entry in &entries {
-            self.log.extend(postcard::to_allocvec(entry)?);
+            self.log.extend(postcard::to_vec(entry)?);
         }
 
         // The flag is never cleared: the learner reports each entry only once, and later entries may refer to those
@@ -223,33 +203,14 @@ impl Described {
         Ok(schema.describe(message))
     }
 
-    /// Returns whether the message uses the names encoding, and so cannot be decoded without its schema.
-    pub(crate) fn is_named(&self) -> bool {
-        self.schema == named_schema()
-    }
-
     /// Decodes the message into `slot`, whose type may differ. See [`DecodeSlot::decode_as`].
-    pub(crate) fn decode(
-        &self,
-        slot: &mut dyn DecodeSlot,
-        matching: Matching,
-    ) -> Result<Option<String>, Misfit> {
-        slot.decode_as(&InlineSchema::new(&self.schema)?.received, &self.message, 0, matching)
+    pub(crate) fn decode(&self, slot: &mut dyn DecodeSlot) -> Result<(), Misfit> {
+        slot.decode_as(&InlineSchema::new(&self.schema)?.received, &self.message, 0)
     }
 
     /// Returns the prefix that carries the schema inline: the length of the schema, followed by the schema.
     pub(crate) fn prefix(&self) -> Vec<u8> {
         with_length(&self.schema)
-    }
-
-    /// Returns the size of a message's inline schema, including its length prefix. Returns `None` if the message uses
-    /// the names encoding.
-    pub(crate) fn schema_len(message: &[u8]) -> Option<usize> {
-        let (schema, rest) = postcard::take_from_bytes::<&[u8]>(message).ok()?;
-        if schema == named_schema() {
-            return None;
-        }
-        Some(message.len() - rest.len())
     }
 
     /// Splits a message that begins with its schema. `None` if it does not.
@@ -261,7 +222,7 @@ impl Described {
 
 /// Returns the schema shared by all messages in the names encoding.
 pub(super) fn named_schema() -> Vec<u8> {
-    postcard::to_allocvec(&(MESSAGE_TYPE, Node::Named)).unwrap_or_default()
+    postcard::to_vec(&(MESSAGE_TYPE, Node::Named)).unwrap_or_default()
 }
 
 /// Returns the inline schema prefix for a message in the names encoding.
@@ -270,6 +231,6 @@ pub(crate) fn named_prefix() -> Vec<u8> {
 }
 
 /// Returns an encoded schema, preceded by its length.
-fn with_length(schema: &[u8]) -> Vec<u8> {
-    postcard::to_allocvec(schema).unwrap_or_default()
+pub(super) fn with_length(schema: &[u8]) -> Vec<u8> {
+    postcard::to_vec(schema).unwrap_or_default()
 }

@@ -8,12 +8,8 @@ use serde::{Serialize, de::DeserializeOwned};
 use super::{
     Described, Misfit, SentSchema, Serializable, names,
     received::{decode_by, decode_start},
-    sent::named_schema,
+    sent::{named_schema, with_length},
 };
-use crate::codec::Matching;
-
-/// Enough bytes for the encoded length of any valid schema.
-const MAX_LENGTH_BYTES: usize = 4;
 
 /// An encoded message together with the schema of its type. It can be stored, and later decoded or sent even by a
 /// program whose version of the type has changed.
@@ -39,8 +35,8 @@ impl StoredMessage {
         Self::described_by(value, &SentSchema::of(TypeId::of::<T>()))
     }
 
-    /// Like [`new`](Self::new), but writes the name of each field into the value. Readers then match its fields as they
-    /// would those of JSON: by name, and never by position.
+    /// Like [`new`](Self::new), but writes the name of each field into the value. Readers then convert it as they would
+    /// JSON.
     pub fn with_names<T: Serialize + 'static>(value: &T) -> Result<Self, NotStorable> {
         // Only its type shows that an empty vector is one of bytes.
         match (value as &dyn Any).downcast_ref::<Vec<u8>>() {
@@ -77,11 +73,8 @@ impl StoredMessage {
     }
 
     /// Decodes the value as `T`, which may differ from the type that was encoded.
-    ///
-    /// Fields whose names `T` does not have may be matched by position. Use
-    /// [`Node::read_stored`](crate::Node::read_stored) to have such matches reported and to apply the node's settings.
     pub fn read<T: DeserializeOwned>(&self) -> Result<T, Misfit> {
-        decode_by(&self.schema, &self.value, Matching::NameOrPosition).map(|read| read.value)
+        decode_by(&self.schema, &self.value)
     }
 
     /// Like [`read`](Self::read), for a type that reads only the start of a value, such as a preview.
@@ -90,12 +83,9 @@ impl StoredMessage {
         decode_start(&self.schema, &self.value)
     }
 
-    /// Returns the message with its schema inline, for a receiver to which the type is not announced separately. The
-    /// layout is the length of the schema, the schema, and the value.
+    /// Returns the message with its schema inline: the length of the schema, the schema, and the value.
     pub(crate) fn to_bytes(&self) -> Vec<u8> {
-        let buffer = Vec::with_capacity(MAX_LENGTH_BYTES + self.schema.len() + self.value.len());
-        // Encoding into memory cannot fail.
-        let mut bytes = postcard::to_io(&self.schema, buffer).unwrap_or_default();
+        let mut bytes = with_length(&self.schema);
         bytes.extend_from_slice(&self.value);
         bytes
     }

@@ -1,7 +1,7 @@
 //! Uuids and network addresses, which serde writes as bytes for postcard, and as texts for JSON.
 //!
 //! A message always has the binary form. The schema notes which of its types have a text form, so that a receiver can
-//! produce that text. The note is a struct that no other type refers to, and so earlier releases ignore it.
+//! produce that text. The note is a struct that no other type refers to, so it changes no encoding.
 
 use std::{
     any::type_name,

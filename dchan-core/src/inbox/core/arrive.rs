@@ -9,7 +9,7 @@ use super::{Core, with_node_entries};
 use crate::{
     inbox::{AnnouncedType, Batch, Body, InPlace},
     lane::{AccountId, Arrival, ArrivalBody, ChunkOutcome, Epoch, ErasedQueue, LaneFault, Volume},
-    wire::{Chunk, DataHeader, Flags, MessageType, Records, TypeSchema, Want},
+    wire::{Chunk, DataHeader, Flags, Records, TypeSchema, Want},
 };
 
 impl Core {
@@ -169,57 +169,22 @@ impl Core {
         self.wake();
     }
 
-    /// Creates the type of a local sender's next message from the trace of that message. Later messages of the same
-    /// type can share it.
-    pub(crate) fn describe_local(
-        &self,
-        account: AccountId,
-        trace: &[u8],
-    ) -> Option<Arc<AnnouncedType>> {
-        let inbox = self.inbox.upgrade()?;
-        let lane = self.lanes.get(&account)?;
-
-        let from = lane.source.node();
-        let next = lane.inbound.received();
-        Some(Arc::new(AnnouncedType::new(&inbox.namespace, from, next, trace)))
-    }
-
-    /// Records the type that the sending node has announced for the next messages of a lane. The receiver compares it
-    /// with its own type when it decodes them.
-    pub(crate) fn on_message_type(
-        &mut self,
-        account: AccountId,
-        epoch: Epoch,
-        message_type: &MessageType,
-    ) {
-        let Some(lane) = self.lanes.get_mut(&account) else {
-            return;
-        };
-
-        if let Some(inbox) = self.inbox.upgrade()
+    /// Records the type that the sending node has announced for the next messages of a lane. The receiver converts
+    /// them to its own type when it decodes them.
+    pub(crate) fn on_schema(&mut self, account: AccountId, epoch: Epoch, schema: &TypeSchema) {
+        if let Some(lane) = self.lanes.get_mut(&account)
             && lane.inbound.is_attached(epoch)
         {
-            let from = lane.source.node();
-            let next = lane.inbound.received();
-            lane.types.on_announced(message_type, |trace| {
-                AnnouncedType::new(&inbox.namespace, from, next, trace)
-            });
+            lane.types.on_schema(lane.source.node(), schema);
         }
     }
 
-    /// As [`on_message_type`](Self::on_message_type), for a type with a schema.
-    pub(crate) fn on_schema(&mut self, account: AccountId, epoch: Epoch, schema: &TypeSchema) {
-        let Some(lane) = self.lanes.get_mut(&account) else {
-            return;
-        };
-
-        if let Some(inbox) = self.inbox.upgrade()
+    /// Records that the sending node does not know the type of the next messages of a lane.
+    pub(crate) fn on_unknown_type(&mut self, account: AccountId, epoch: Epoch) {
+        if let Some(lane) = self.lanes.get_mut(&account)
             && lane.inbound.is_attached(epoch)
         {
-            let from = lane.source.node();
-            lane.types.on_schema(schema, |has_schema| {
-                AnnouncedType::with_schema(&inbox.namespace, from, has_schema)
-            });
+            lane.types.on_unknown(lane.source.node());
         }
     }
 

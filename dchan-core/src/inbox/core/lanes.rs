@@ -117,7 +117,7 @@ impl Core {
         // send it again.
         let next_frame = lane.inbound.next_frame();
 
-        // A worker lends no slot before it knows the features of the sending node: see `attach_worker`.
+        // A worker lends slots only to a lane in which a job is waiting: see `attach_worker`.
         let wants_credit = attach.wanting && is_open;
         self.window.attach(account, wants_credit && !self.is_worker);
         if !is_open {
@@ -126,12 +126,12 @@ impl Core {
         self.balance(Some(account));
         let credit = self.credit_of(account, id);
 
-        self.tell_kind(account, epoch);
+        self.effects.push(Effect::Kind(upstream.clone(), epoch, id, self.kind()));
         // The answer is an effect, so that later effects cannot overtake it. The sending node ignores credit and
         // reports that arrive before the answer.
         let resumed = Resumed { next_frame, largest: self.max_message, credit };
         self.effects.push(Effect::Resumed(upstream.clone(), epoch, resumed));
-        self.attach_worker(account, epoch, wants_credit);
+        self.attach_worker(account);
         if !is_open {
             // `Stop` follows the answer, so that messages which the last connection lost go to other receivers, too.
             self.effects.push(Effect::Stop(upstream, epoch, id));

@@ -5,9 +5,6 @@
 //! A *report* lists outcomes by the numbers of their jobs, and is repeated until the sending node *confirms* it. A
 //! *nack* is the reason why a job was not finished.
 //!
-//! An *old sender* is a node of release 0.1. It does not support reports, and has only one job here at a time. That job
-//! counts as taken when it begins or, if it is at-least-once, when it is finished.
-//!
 //! - A *slot* is the credit for one job. The worker *lends* its free slots to lanes, and *reclaims* unused ones. A job
 //!   occupies its slot until it is *settled*, which here means that it has an outcome. Only a request whose answer has
 //!   to wait frees its slot before that: see `waiting_answers`.
@@ -35,8 +32,7 @@ use rangemap::RangeSet;
 use self::body::PoppedJob;
 pub(crate) use self::{body::JobBody, counted::Verdict};
 pub(super) use self::{
-    counted::Uncounted, large_requests::LargeRequests, queued::OutcomeHistory,
-    waiting_answers::WaitingAnswers,
+    counted::Uncounted, large_requests::LargeRequests, waiting_answers::WaitingAnswers,
 };
 use super::{Core, Effect, State};
 use crate::{
@@ -47,30 +43,14 @@ use crate::{
     wire::{Flags, NackReason, Report, ReportAck},
 };
 
-/// How the sending node of a lane settles jobs, as it has announced in the last connection.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Settling {
-    /// There was no connection yet, or the sender is in this process.
-    #[default]
-    Unknown,
-    /// Each job is settled by a report with its number.
-    ByNumber,
-    /// Jobs are settled like the messages of a plain receiver, because the node is an old sender.
-    InOrder,
-}
-
 /// The worker's state for the jobs of one lane.
 #[derive(Default)]
 pub(super) struct Work {
-    settling: Settling,
-    /// The sending node has announced in this connection that it settles by number. Unlike `settling`, this is reset
-    /// for each connection, so no report is sent before that announcement.
-    may_report: bool,
+    /// The sender is another node, which learns the outcomes from reports.
+    is_remote: bool,
     /// Unconfirmed reports must be repeated in this connection. A later report must not overtake them, because its
     /// confirmation covers all reports before it.
     must_repeat: bool,
-    /// The sending node wanted credit in its `Attach`.
-    wants_credit: bool,
     /// How many jobs have arrived and are not settled.
     unsettled: u64,
     reports: Reports,
@@ -84,7 +64,7 @@ pub(super) struct Work {
     late: RangeSet<u64>,
     /// What the ids of the jobs are derived from.
     origin: JobOrigin,
-    stored: queued::StoredJobs,
+    begun: queued::BegunJobs,
 }
 
 /// Identifies a job within an inbox, by its lane and its number in that lane. Applications see a
@@ -105,8 +85,6 @@ pub(crate) struct Arrived {
     pub(crate) body: JobBody,
     /// The sender is in this process, and has kept no copy of the message.
     pub(crate) is_local: bool,
-    /// The job counts as taken already, so it must begin at once.
-    pub(crate) is_taken: bool,
     /// The type that the sending node has announced. `None` if it is known to fit, or was not announced.
     pub(crate) announced_type: Option<Arc<AnnouncedType>>,
 }
@@ -129,12 +107,12 @@ impl Work {
 
     /// Whether the sending node knows all outcomes that there are, or needs none.
     fn is_confirmed(&self) -> bool {
-        self.given_up || self.settling == Settling::InOrder || self.reports.all_acked()
+        self.given_up || self.reports.all_acked()
     }
 
     /// Whether the sending node waits for outcomes of jobs.
     pub(super) fn must_report(&self) -> bool {
-        self.settling == Settling::ByNumber && (!self.is_over() || self.keeps_unfinished_jobs())
+        self.is_remote && (!self.is_over() || self.keeps_unfinished_jobs())
     }
 
     /// Whether a lane that was given up has jobs to return if it is resumed. A closing worker does not wait for that.
@@ -167,18 +145,14 @@ impl Core {
         }
 
         while ready.len() < max && self.next_job_has_slot() {
-            // A job that must begin at once cannot wait in `ready` behind others.
-            if !ready.is_empty() && self.is_next_taken_at_once() {
-                break;
-            }
             let Some(job) = self.pop_job() else {
                 break;
             };
 
-            // A job of a replicated queue goes back if its leader was replaced or its lane has ended: see `queued`.
+            // A job of a queue goes back if its leader was replaced or its lane has ended: see `queued`.
             let may_begin = self.pass_fence(job.id, &job.body);
             if may_begin {
-                let job = self.begin_job(job);
+                self.activity.on_begun(&job);
                 ready.push_back(job);
             } else {
                 self.return_job(job);
@@ -232,38 +206,6 @@ impl Core {
         }
     }
 
-    /// Whether the next job is from an old sender, and alone in its batch. Such a job may count as taken when it leaves
-    /// the inbox, and must then begin at once.
-    fn is_next_taken_at_once(&self) -> bool {
-        self.queue
-            .front()
-            .is_some_and(|batch| batch.count == 1 && self.has_old_sender(batch.account))
-    }
-
-    /// Whether the sending node of a lane is known to settle jobs in order, and not by number.
-    fn has_old_sender(&self, account: AccountId) -> bool {
-        self.lanes
-            .get(&account)
-            .is_some_and(|lane| lane.work.settling == Settling::InOrder)
-    }
-
-    /// Records that a job is about to begin. The job of an old sender counts as taken from here on, unless it may be
-    /// delivered twice.
-    fn begin_job(&mut self, mut job: Arrived) -> Arrived {
-        let account = job.id.account;
-        if let Some(lane) = self.lanes.get_mut(&account)
-            && lane.work.settling == Settling::InOrder
-            && !job.flags.has(Flags::AT_LEAST_ONCE)
-        {
-            lane.inbound.take(1);
-            job.is_taken = true;
-            self.send_credit(account);
-        }
-
-        self.activity.on_begun(&job);
-        job
-    }
-
     /// Removes the next job, and frees its bytes of buffer capacity.
     fn pop_job(&mut self) -> Option<Arrived> {
         let batch = self.queue.front_mut()?;
@@ -289,12 +231,12 @@ impl Core {
         let origin = lane.map(|lane| lane.work.origin).unwrap_or_default();
         let first_id = origin.job(id.number);
 
-        self.track_if_stored(id, &body);
-        Some(Arrived { id, first_id, from, flags, body, is_local, is_taken: false, announced_type })
+        self.track_if_fenced(id, &body);
+        Some(Arrived { id, first_id, from, flags, body, is_local, announced_type })
     }
 
-    /// Counts jobs that have arrived. Their lane counts them as taken, unless it is that of an old sender. Returns an
-    /// error if the sending node has left too many reports unconfirmed. Does nothing for a plain receiver.
+    /// Counts jobs that have arrived. Their lane counts them as taken. Returns an error if the sending node has left
+    /// too many reports unconfirmed. Does nothing for a plain receiver.
     pub(super) fn on_jobs(&mut self, account: AccountId, count: u64) -> Result<(), LaneFault> {
         if !self.is_worker {
             return Ok(());
@@ -304,9 +246,7 @@ impl Core {
         };
 
         lane.work.unsettled += count;
-        if lane.work.settling != Settling::InOrder {
-            lane.inbound.take(count);
-        }
+        lane.inbound.take(count);
         let reports_confirmed = lane.work.reports.check_unconfirmed();
 
         // The jobs may have used slots that other lanes are waiting for.
@@ -330,7 +270,7 @@ impl Core {
 
         let lane = self.lanes.get_mut(&account)?;
         lane.work.unsettled = lane.work.unsettled.saturating_sub(1);
-        lane.work.remember_outcome(number, nack.as_ref(), self.history.as_ref());
+        lane.work.remember_outcome(number, nack.as_ref(), self.fence.as_deref());
 
         // The number is read before the outcome is added, because that may fill the report, after which a new one
         // begins.
@@ -345,9 +285,6 @@ impl Core {
                     nack,
                     value,
                 });
-            }
-            Source::Remote { .. } if lane.work.settling == Settling::InOrder => {
-                self.settle_for_old_sender(account, flags, nack);
             }
             Source::Remote { lane: id, upstream, .. } => match nack {
                 None if lane.work.given_up => {
@@ -399,53 +336,12 @@ impl Core {
         };
 
         if is_urgent || is_due || !may_delay {
-            // An old sender gets only credit, and no report.
-            lane.work.report_queued = lane.work.settling == Settling::ByNumber;
+            // A local sender gets only credit, and no report.
+            lane.work.report_queued = lane.work.is_remote;
             self.send_credit(account);
         } else {
             self.ack_soon(account);
             self.schedule_flush();
-        }
-    }
-
-    /// Settles a job of an old sender, which learns only how many messages of the lane are taken (protocol rule 31).
-    fn settle_for_old_sender(
-        &mut self,
-        account: AccountId,
-        flags: Flags,
-        nack: Option<NackReason>,
-    ) {
-        let Some(lane) = self.lanes.get_mut(&account) else {
-            return;
-        };
-        if !flags.has(Flags::AT_LEAST_ONCE) {
-            // The job has counted as taken since it began.
-            return;
-        }
-
-        match nack {
-            None => lane.inbound.take(1),
-            Some(NackReason::Undecodable) => {
-                lane.inbound.record_skipped();
-                lane.inbound.take(1);
-            }
-            // An old sender cannot be told that one job has failed. It redelivers the job if the whole lane is lost, so
-            // the lane is given up.
-            Some(_) => {
-                let Source::Remote { lane: id, upstream, .. } = &lane.source else {
-                    return;
-                };
-                let epoch = lane.inbound.newest();
-                self.effects.push(Effect::NotFound(upstream.clone(), epoch, *id));
-
-                lane.ended = true;
-                lane.expects_closed = false;
-                lane.work.given_up = true;
-                lane.inbound.abandon();
-                // This drains the lane, so that it can be removed.
-                lane.inbound.take(1);
-                self.window.detach(account);
-            }
         }
     }
 
@@ -532,21 +428,7 @@ impl Core {
     /// Returns all jobs in the inbox to their senders, for other workers.
     pub(super) fn return_unbegun(&mut self) {
         while let Some(job) = self.pop_job() {
-            let account = job.id.account;
-            if self.has_old_sender(account) {
-                // An old sender has only one job here, so closing its lane affects no other job.
-                self.give_back_to_old_sender(account);
-            } else {
-                self.return_job(job);
-            }
-        }
-    }
-
-    /// Closes the lane of an old sender, which then gives its job to another receiver.
-    fn give_back_to_old_sender(&mut self, account: AccountId) {
-        if let Some(lane) = self.lanes.remove(&account) {
-            self.effects.extend(lane.closed_effect());
-            self.window.remove(account);
+            self.return_job(job);
         }
     }
 
@@ -565,60 +447,25 @@ impl Core {
 
     // ---- reports, which are sent again on a new connection ----
 
-    /// Prepares a lane of a worker for connection `epoch`, and [handles](Self::on_features) the features of its sending
-    /// node if that has announced them in this connection. Does nothing for a plain receiver.
-    pub(super) fn attach_worker(&mut self, account: AccountId, epoch: Epoch, wants_credit: bool) {
+    /// Prepares a lane of a worker for a new connection. Its sending node gets an empty report, which identifies the
+    /// receiver as a worker, and all unconfirmed reports. Does nothing for a plain receiver.
+    pub(super) fn attach_worker(&mut self, account: AccountId) {
         if !self.is_worker {
             return;
         }
         let Some(lane) = self.lanes.get_mut(&account) else {
             return;
         };
-        let Source::Remote { upstream, .. } = &lane.source else {
-            return;
-        };
 
-        // Each of these flags holds for one connection only.
-        lane.work.wants_credit = wants_credit;
+        lane.work.is_remote = true;
         lane.work.report_queued = false;
-        lane.work.may_report = false;
-        lane.work.must_repeat = false;
+        lane.work.must_repeat = true;
 
-        if let Some(by_number) = upstream.settles_by_number(epoch) {
-            self.on_features(account, epoch, by_number);
-        }
-    }
-
-    /// Prepares a worker's lane for jobs, once its sending node has announced its features on connection `epoch`. A
-    /// node that settles `by_number` gets an empty report, which identifies the receiver as a worker, and all
-    /// unacknowledged reports. Any other node gets one slot at a time (protocol rule 31).
-    pub(crate) fn on_features(&mut self, account: AccountId, epoch: Epoch, by_number: bool) {
-        let Some(lane) = self.lanes.get_mut(&account) else {
-            return;
-        };
-        if !self.is_worker || !lane.inbound.is_attached(epoch) {
-            return;
-        }
-
-        lane.work.settling = if by_number {
-            Settling::ByNumber
-        } else {
-            Settling::InOrder
-        };
-        lane.work.may_report = by_number;
-        lane.work.must_repeat = by_number;
-        if !by_number {
-            self.window.limit_to_one_slot(account);
-        }
-
-        if self.state == State::Open && !lane.ended {
-            // Only the request in an old sender's `Attach` counts. A node that settles by number learns from the first
-            // report that this is a worker, and then requests a slot if a message is waiting.
-            let wants_slot = lane.work.wants_credit && !by_number;
-            self.window.want_slots(account, wants_slot);
-            if by_number {
-                self.window.offer_standing_slots(account);
-            }
+        if self.state == State::Open {
+            // The request in the `Attach` does not count. The sending node learns from the first report that this is a
+            // worker, and then requests a slot if a message is waiting.
+            self.window.want_slots(account, false);
+            self.window.offer_standing_slots(account);
             self.balance(None);
         }
 
@@ -646,14 +493,13 @@ impl Core {
         std::iter::once(empty).chain(lane.work.reports.unacked().cloned()).collect()
     }
 
-    /// The new reports for a lane, which the caller sends. Empty if the lane is not in connection `epoch`, or if its
-    /// sending node has not announced there that it settles by number.
+    /// The new reports for a lane, which the caller sends. Empty if the lane is not in connection `epoch`.
     pub(super) fn reports(&mut self, account: AccountId, id: LaneId, epoch: Epoch) -> Vec<Report> {
         let Some(lane) = self.lanes.get_mut(&account) else {
             return Vec::new();
         };
         lane.work.report_queued = false;
-        if !lane.inbound.is_attached(epoch) || !lane.work.may_report {
+        if !lane.inbound.is_attached(epoch) {
             return Vec::new();
         }
 

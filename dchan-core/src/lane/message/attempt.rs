@@ -1,8 +1,8 @@
-//! The attempt at a job of a replicated queue, and its text in the header `dchan.attempt`.
+//! The attempt at a job of a queue, and its text in the header `dchan.attempt`.
 
 use std::fmt;
 
-/// What the leader of a replicated queue tells a worker about one attempt at a job.
+/// What the leader of a queue tells a worker about one attempt at a job.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Attempt {
     /// Counts from 1. The flags of a message have room only for the first 16.
@@ -14,7 +14,7 @@ pub struct Attempt {
     /// The group of the job, which has at most 256 bytes.
     pub group: Option<Box<str>>,
     /// The topic to which the job was published, which has at most 255 bytes. It is sent in a header of its own,
-    /// because a worker of release 0.5 takes the whole rest of the text for the group.
+    /// because the group takes the whole rest of the text.
     pub topic: Option<Box<str>>,
 }
 
@@ -47,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn recorded_attempts_are_written_and_read() {
+    fn attempts_are_written_and_read() {
         for (text, group) in [("12c 1 ff", None), ("12c 1 ff a b", Some("a b".into()))] {
             let attempt =
                 Attempt { number: 300, is_last: true, pushed_at: 255, group, topic: None };

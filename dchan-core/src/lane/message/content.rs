@@ -1,9 +1,7 @@
 //! The content of a message without its type: encoded bytes, or a value that has never left the process.
-//!
-//! The receiver checks or converts an encoded message by a description of the sender's type. That is a *schema* or, for
-//! receivers of old releases, a *trace*: the serde calls of one message. A lane announces it once for many messages, so
-//! a message that leaves its lane carries what is known of its type in an `Encoding`. A type that postcard cannot
-//! represent is written *with names*, and can be read only with the schema in front of it.
+//! The receiver converts an encoded message by the *schema* of the sender's type. A lane announces that once for many
+//! messages, so a message that leaves its lane carries what is known of its type in an `Encoding`. A type that postcard
+//! cannot represent is written *with names*, and can be read only with the schema in front of it.
 
 use std::any::{Any, TypeId};
 
@@ -28,19 +26,13 @@ pub(crate) enum Content {
 }
 
 /// What is known about the type of an encoded message, which its next receiver compares with its own.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Encoding {
-    /// Postcard, of an unknown type.
+    /// Postcard, of an unknown type. A receiver reports such a message as undecodable.
     Unknown,
-    /// Postcard, of a type that this process sends. `trace` is the [trace](crate::codec::trace) of this message, unless
-    /// another message of its lane has described the type.
-    Typed { of: TypeId, trace: Option<Bytes> },
-    /// Postcard, with this schema. Receivers that do not support schemas get the message without it.
-    WithSchema(Bytes),
-    /// A [dead letter](crate::DeadLetter) in postcard, with its schema if that is known. Receivers that do not support
-    /// schemas get it without a type check.
-    Letter(Option<Bytes>),
-    /// The bytes begin with their schema. Only receivers that support schemas can read them.
+    /// Postcard, of a type that this process sends.
+    Typed(TypeId),
+    /// The bytes begin with their schema.
     SelfDescribing,
 }
 
@@ -101,31 +93,9 @@ pub(crate) trait ErasedQueue: Any + Send {
 }
 
 impl Content {
-    /// Returns the Rust type of the message, if this process knows it.
-    pub(crate) fn rust_type(&self) -> Option<TypeId> {
-        match self {
-            Self::Value(value) => Some(value.value().sent_type()),
-            Self::Encoded { encoding: Encoding::Typed { of, .. }, .. } => Some(*of),
-            Self::Encoded { .. } => None,
-        }
-    }
-
-    /// Whether only receivers that support schemas can read the message.
-    pub(crate) fn needs_schemas(&self) -> bool {
+    /// Whether the bytes of the message begin with its schema.
+    pub(crate) fn begins_with_schema(&self) -> bool {
         matches!(self, Self::Encoded { encoding: Encoding::SelfDescribing, .. })
-    }
-
-    /// Whether the type can be described to a receiver without the help of another message.
-    pub(crate) fn describes_itself(&self) -> bool {
-        match self {
-            Self::Value(_) => true,
-            Self::Encoded { encoding, .. } => match encoding {
-                Encoding::Unknown | Encoding::Letter(None) => false,
-                Encoding::Typed { of, trace } => trace.is_some() || SentSchema::find(*of).is_some(),
-                Encoding::WithSchema(_) | Encoding::Letter(Some(_)) => true,
-                Encoding::SelfDescribing => true,
-            },
-        }
     }
 
     /// Returns the encoded message with its schema. `None` if that is not known, or if the value cannot be encoded.
@@ -136,24 +106,9 @@ impl Content {
         };
 
         match encoding {
-            Encoding::Typed { of, .. } => Some(SentSchema::find(*of)?.describe(message)),
+            Encoding::Typed(of) => Some(SentSchema::find(*of)?.describe(message)),
             Encoding::SelfDescribing => Described::split(&message),
-            _ => {
-                let schema = encoding.schema()?;
-                Described::split(&[&schema[..], &message].concat())
-            }
-        }
-    }
-
-    /// Separates the schema from a message that begins with it, so that receivers of earlier versions can get the
-    /// message. Does nothing if the message is written with names.
-    pub(crate) fn detach_schema(&mut self) {
-        if let Self::Encoded { pieces, encoding: encoding @ Encoding::SelfDescribing } = self
-            && let Some(first) = pieces.first_mut()
-            && let Some(len) = Described::schema_len(first)
-        {
-            let schema = first.split_to(len);
-            *encoding = Encoding::WithSchema(schema);
+            Encoding::Unknown => None,
         }
     }
 
@@ -179,20 +134,12 @@ impl Content {
 }
 
 impl Encoding {
-    /// Returns the schema that accompanies the bytes.
-    pub(crate) fn schema(&self) -> Option<&Bytes> {
-        match self {
-            Self::WithSchema(schema) | Self::Letter(Some(schema)) => Some(schema),
-            _ => None,
-        }
-    }
-
     /// Returns what must precede the bytes to make them self-describing. `None` if they already are, or if the schema
     /// is not known.
     pub(crate) fn prefix(&self) -> Option<Bytes> {
         match self {
-            Self::Typed { of, .. } => SentSchema::find(*of).map(|schema| schema.prefix().into()),
-            _ => self.schema().cloned(),
+            Self::Typed(of) => SentSchema::find(*of).map(|schema| schema.prefix().into()),
+            Self::Unknown | Self::SelfDescribing => None,
         }
     }
 }

@@ -2,6 +2,7 @@
 //! receiver, in order (protocol rule 43).
 
 use std::{
+    convert::Infallible,
     hash::Hasher,
     num::NonZeroU64,
     sync::atomic::{AtomicBool, Ordering},
@@ -64,14 +65,16 @@ impl KeyHasher {
 
 impl Flavor for KeyHasher {
     type Output = u64;
+    type PushError = Infallible;
+    type FinalizeError = Infallible;
 
     #[inline]
-    fn try_push(&mut self, byte: u8) -> postcard::Result<()> {
+    fn try_push(&mut self, byte: u8) -> Result<(), Infallible> {
         self.try_extend(&[byte])
     }
 
     #[inline]
-    fn try_extend(&mut self, bytes: &[u8]) -> postcard::Result<()> {
+    fn try_extend(&mut self, bytes: &[u8]) -> Result<(), Infallible> {
         match self.buffer.get_mut(self.len..self.len + bytes.len()) {
             Some(space) => {
                 put(space, bytes);
@@ -83,7 +86,7 @@ impl Flavor for KeyHasher {
     }
 
     #[inline]
-    fn finalize(mut self) -> postcard::Result<u64> {
+    fn finalize(mut self) -> Result<u64, Infallible> {
         if self.hashed.is_some() {
             self.flush(&[]);
         }

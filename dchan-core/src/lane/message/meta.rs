@@ -21,7 +21,7 @@ use crate::{
 
 /// The keys of the entries that the sending node adds to the block: see `docs/internals/wire.md`.
 const JOB_KEY: &str = "dchan.job";
-const QUEUED_KEY: &str = "dchan.queued";
+const STAMP_KEY: &str = "dchan.stamp";
 const FENCE_KEY: &str = "dchan.fence";
 const ATTEMPT_KEY: &str = "dchan.attempt";
 const TOPIC_KEY: &str = "dchan.topic";
@@ -29,17 +29,15 @@ const COPY_KEY: &str = "dchan.copy";
 
 /// Everything that accompanies the content of a message. Most messages have none of it.
 ///
-/// The first six fields are sent to the receiver. The others stay in the sending process.
+/// The first five fields are sent to the receiver. The others stay in the sending process.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Meta {
     pub(crate) headers: Headers,
     /// The id of a job, if it comes from a queue or has had an attempt. Otherwise the id is derived from its lane.
     pub(crate) job: Option<JobId>,
-    pub(crate) queued: Queued,
-    /// The fence of the leader that has lent the job, if its queue is replicated. Only such a job has one. Each later
-    /// leader has a higher fence, and a worker begins no job whose fence is below the highest that it has seen.
-    pub(crate) fence: Option<NonZeroU64>,
-    /// The attempt at a job of a replicated queue. A leader of release 0.4 sends only the fence.
+    /// Set for the job of a queue, which stores it until it is done. Workers remember the outcomes of such jobs.
+    pub(crate) loan: Option<LoanMark>,
+    /// The attempt at the job of a queue.
     pub(crate) attempt: Option<Box<Attempt>>,
     /// Identifies a copy of a broadcast, unless it follows the previous copy in its lane.
     pub(crate) copy: Option<CopyMark>,
@@ -51,29 +49,22 @@ pub(crate) struct Meta {
     pub(crate) receipt: Option<Arc<ReceiptCell>>,
 }
 
-/// Whether a queue stores a job until it is done. Workers remember the outcomes of such jobs.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Queued {
-    #[default]
-    No,
-    /// The queue has assigned no stamp to the job.
-    Unstamped,
-    /// The stamp distinguishes the job from others with the same id.
-    Stamped(u64),
+/// Identifies one hand-out of a job by the leader of the queues.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct LoanMark {
+    /// Distinguishes the loan from all others of jobs with the same id.
+    pub(crate) stamp: u64,
+    /// The fence of the leader. Each later leader has a higher one, and a worker begins no job whose fence is below the
+    /// highest that it has seen.
+    pub(crate) fence: NonZeroU64,
 }
 
-impl Queued {
-    /// Describes a job that a queue stores, with its stamp if it has one.
-    pub(crate) fn with_stamp(stamp: Option<u64>) -> Self {
-        stamp.map_or(Self::Unstamped, Self::Stamped)
-    }
-
-    /// The stamp of the job, if a queue has assigned one.
-    pub(crate) fn stamp(self) -> Option<u64> {
-        match self {
-            Self::Stamped(stamp) => Some(stamp),
-            Self::No | Self::Unstamped => None,
-        }
+impl LoanMark {
+    /// Reads the mark from the entries of the sending node.
+    fn of_entries(node: &Headers) -> Option<Self> {
+        let stamp = u64::from_str_radix(node.get(STAMP_KEY)?, 16).ok()?;
+        let fence = u64::from_str_radix(node.get(FENCE_KEY)?, 16).ok()?;
+        Some(Self { stamp, fence: NonZeroU64::new(fence)? })
     }
 }
 
@@ -122,19 +113,12 @@ impl Meta {
 
         // An entry of the sending node that cannot be parsed counts as absent.
         self.job = node.get(JOB_KEY).and_then(|id| id.parse().ok());
-        let fence = node.get(FENCE_KEY).and_then(|fence| u64::from_str_radix(fence, 16).ok());
-        self.fence = fence.and_then(NonZeroU64::new);
+        self.loan = LoanMark::of_entries(&node);
         self.attempt = node.get(ATTEMPT_KEY).and_then(Attempt::parse).map(Box::new);
         if let Some(attempt) = &mut self.attempt {
             attempt.topic = node.get(TOPIC_KEY).map(Box::from);
         }
         self.copy = node.get(COPY_KEY).and_then(CopyMark::parse);
-
-        // This entry marks the job as queued even without a stamp: a node of release 0.3 leaves it empty.
-        self.queued = match node.get(QUEUED_KEY) {
-            Some(stamp) => Queued::with_stamp(u64::from_str_radix(stamp, 16).ok()),
-            None => Queued::No,
-        };
     }
 
     /// Returns the mark in the block in front of a message, which was validated when it arrived.
@@ -168,16 +152,10 @@ impl Meta {
         writer.raise_limit(size - self.headers_size());
     }
 
-    /// Whether a queue stores the job until it is done.
-    #[inline]
-    pub(crate) fn is_queued(&self) -> bool {
-        !matches!(self.queued, Queued::No)
-    }
-
-    /// Whether this node adds entries to the block. Only a job that is `queued` has a fence or an attempt.
+    /// Whether this node adds entries to the block. Only a job with a `loan` has an attempt.
     #[inline]
     fn has_node_entries(&self) -> bool {
-        self.job.is_some() || self.is_queued() || self.copy.is_some()
+        self.job.is_some() || self.loan.is_some() || self.copy.is_some()
     }
 
     /// Returns the entries that this node adds to the block, behind the headers of the application.
@@ -194,12 +172,8 @@ impl Meta {
         if let Some(id) = self.job {
             add(JOB_KEY, format_args!("{id}"));
         }
-        match self.queued {
-            Queued::Stamped(stamp) => add(QUEUED_KEY, format_args!("{stamp:x}")),
-            Queued::Unstamped => add(QUEUED_KEY, format_args!("")),
-            Queued::No => {}
-        }
-        if let Some(fence) = self.fence {
+        if let Some(LoanMark { stamp, fence }) = self.loan {
+            add(STAMP_KEY, format_args!("{stamp:x}"));
             add(FENCE_KEY, format_args!("{fence:x}"));
         }
         if let Some(attempt) = &self.attempt {
@@ -280,49 +254,29 @@ impl Meta {
 mod tests {
     use super::*;
 
-    /// If this fails, nodes of different versions disagree. Fix the code, not the texts.
     #[test]
-    fn the_entries_of_the_node_stay() {
-        let copy = Some(CopyMark { stream: 10, number: 11, time: Some(12), is_late: true });
-        let (headers, job) = (Headers::from_iter([("shop", "eu")]), Some(JobId(0xab)));
-        for (queued, stamp) in [(Queued::Stamped(255), "ff"), (Queued::Unstamped, "")] {
-            let meta = Meta { headers: headers.clone(), job, queued, copy, ..Meta::default() };
-            let node = meta.node_entries();
-            let id = "000000000000000000000000000000ab";
-            let expected =
-                [("dchan.job", id), ("dchan.queued", stamp), ("dchan.copy", "a b c late")];
-            assert_eq!(node.iter().collect::<Vec<_>>(), expected);
-
-            let mut message = Vec::new();
-            put_block(&headers, &node, |part| message.extend_from_slice(part));
-            let (mut flags, mut message) =
-                (Flags::HEADERS, [&message[..], b"value"].concat().into());
-            let read = Meta::detach(&mut flags, &mut message).unwrap();
-            assert_eq!(
-                (&read.headers, read.job, read.queued, read.copy),
-                (&headers, job, queued, copy)
-            );
-            assert_eq!((flags, &message[..]), (Flags::default(), &b"value"[..]));
-        }
-    }
-
-    /// If this fails, nodes of different versions disagree. Fix the code, not the texts.
-    #[test]
-    fn a_topic_leaves_the_entry_of_the_attempt_as_it_is() {
+    fn the_entries_of_the_node_are_read_as_they_were_written() {
         let mut attempt = Attempt::parse("1 0 ff shop").unwrap();
         attempt.topic = Some("order.placed".into());
+        let sent = Meta {
+            headers: Headers::from_iter([("shop", "eu")]),
+            job: Some(JobId(0xab)),
+            loan: Some(LoanMark { stamp: 255, fence: NonZeroU64::new(26).unwrap() }),
+            attempt: Some(Box::new(attempt)),
+            copy: Some(CopyMark { stream: 10, number: 11, time: Some(12), is_late: true }),
+            ..Meta::default()
+        };
 
-        let meta = Meta { attempt: Some(Box::new(attempt)), ..Meta::default() };
-        let expected = [("dchan.attempt", "1 0 ff shop"), ("dchan.topic", "order.placed")];
-        assert_eq!(meta.node_entries().iter().collect::<Vec<_>>(), expected);
-    }
+        let mut message = Vec::new();
+        put_block(&sent.headers, &sent.node_entries(), |part| message.extend_from_slice(part));
+        message.extend_from_slice(b"value");
+        let mut message = Bytes::from(message);
+        let mut flags = Flags::HEADERS;
+        let read = Meta::detach(&mut flags, &mut message).unwrap();
 
-    /// If this fails, nodes of different versions disagree. Fix the code, not the texts.
-    #[test]
-    fn the_entry_of_the_fence_stays() {
-        let meta =
-            Meta { queued: Queued::Stamped(1), fence: NonZeroU64::new(26), ..Meta::default() };
-        let expected = [("dchan.queued", "1"), ("dchan.fence", "1a")];
-        assert_eq!(meta.node_entries().iter().collect::<Vec<_>>(), expected);
+        assert_eq!(read.headers, sent.headers);
+        assert_eq!((read.job, read.loan, read.copy), (sent.job, sent.loan, sent.copy));
+        assert_eq!(read.attempt, sent.attempt);
+        assert_eq!((flags, &message[..]), (Flags::default(), &b"value"[..]));
     }
 }

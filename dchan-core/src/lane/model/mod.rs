@@ -248,7 +248,7 @@ impl World {
         }
         let mut world = Self {
             faults: rules.faults,
-            senders: (0..rules.senders).map(|s| Sender::new(s % 2 == 1)).collect(),
+            senders: (0..rules.senders).map(|_| Sender::new()).collect(),
             receivers: (0..rules.receivers).map(|_| Receiver::new(rules, 1)).collect(),
             links,
             took: BTreeMap::new(),

@@ -24,8 +24,6 @@ pub(super) const MAX_MESSAGE_BYTES: u64 = 16 << 20;
 #[derive(Clone, Debug, Hash)]
 pub(super) struct Sender {
     pub(super) alive: bool,
-    /// The node returns all its credit when it is asked, as those of release 0.7 do.
-    is_old: bool,
     /// How many messages of the script were accepted.
     pub(super) next: usize,
     pub(super) lanes: BTreeMap<u64, Lane>,
@@ -74,10 +72,9 @@ impl Lane {
 }
 
 impl Sender {
-    pub(super) fn new(is_old: bool) -> Self {
+    pub(super) fn new() -> Self {
         Self {
             alive: true,
-            is_old,
             next: 0,
             lanes: BTreeMap::new(),
             requeued: VecDeque::new(),
@@ -212,6 +209,10 @@ impl World {
         state.out.poll(link.sender_epoch, &mut batch, budget);
         while let Some(frame) = batch.pop() {
             let decoded = LaneFrame::decode(frame.payload.clone()).unwrap();
+            // The model's receivers decode nothing, so the types of messages would only multiply its states.
+            if let LaneFrame::UnknownType = decoded {
+                continue;
+            }
             if let LaneFrame::Data(header, _) | LaneFrame::Chunk(header, _) = decoded {
                 let end = header.first_seq + u64::from(header.count);
                 state.sent = state.sent.max(end);
@@ -290,8 +291,7 @@ impl Sender {
     fn open(&mut self, receiver: ReceiverId, r: usize) {
         let id = self.next_lane;
         self.next_lane += 1;
-        let mut out = Outbound::new(LaneId(id), Namespace::new("orders").unwrap(), receiver);
-        out.keep_least_credit(!self.is_old);
+        let out = Outbound::new(LaneId(id), Namespace::new("orders").unwrap(), receiver);
         self.assigned.insert(id, Vec::new());
         let permits = Vec::new();
         let lane = Lane { out, r, sent: 0, permits, stub: false, stub_said: 0, gave_back: false };

@@ -98,8 +98,7 @@ impl Outbound {
     fn check_permits(&mut self) {
         let limit = self.limits.total().messages;
         let is_blocked = self.accepted.messages + self.limits.reserved >= limit;
-        let is_understood = self.keeps_least_credit && !self.leads_to_worker();
-        if is_blocked && is_understood && self.signals.blocked_at != Some(limit) {
+        if is_blocked && !self.leads_to_worker() && self.signals.blocked_at != Some(limit) {
             self.signals.blocked_at = Some(limit);
             self.signals.blocked_notice_due = true;
         }

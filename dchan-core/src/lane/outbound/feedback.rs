@@ -138,7 +138,7 @@ impl Outbound {
 
         let unused = self.limits.total().saturating_sub(self.accepted);
         let mut kept = Volume::for_permits(self.limits.reserved);
-        if self.keeps_least_credit && !self.leads_to_worker() {
+        if !self.leads_to_worker() {
             // A small receiver has no headroom, from which it could bridge the round trip until new credit comes.
             kept = kept.max(LEAST_CREDIT);
         }

@@ -36,8 +36,7 @@ use crate::{
 pub(super) struct RetainedMeta {
     receipts: ByNumber<Arc<ReceiptCell>>,
     keys: ByNumber<Key>,
-    /// The other fields, for the few messages that are [restricted](Meta::is_restricted) or whose receiver does not
-    /// support headers.
+    /// The other fields, for the few messages that are [restricted](Meta::is_restricted).
     others: ByNumber<Box<Meta>>,
 }
 
@@ -89,11 +88,6 @@ impl Outbound {
         Ok(())
     }
 
-    /// Whether the lane can accept a [`SharedMessage`].
-    pub(crate) fn can_share(&self) -> bool {
-        self.sends_headers && self.types.with_schemas
-    }
-
     /// As [`accept_shaped`](Self::accept_shaped), for a broadcast that is encoded already. `shape` is `None` if the
     /// message begins with its own schema.
     pub(crate) fn accept_shared(
@@ -127,23 +121,26 @@ impl Outbound {
         match self.adopt_as(message, max, sent_as) {
             // Only encoding shows that postcard cannot represent a value. It is then written with names, behind its
             // schema.
-            Err(EncodeFault::Encode(why)) if why.needs_names() && self.types.with_schemas => {
-                self.adopt_as(message, max, Some(Self::described_type()))
+            Err(EncodeFault::Encode(why)) if why.needs_names() => {
+                self.adopt_as(message, max, Self::described_type())
             }
             adopted => adopted,
         }
     }
 
-    /// Encodes a message from the backlog, and announces it as being of the type `sent_as`, if that is known.
+    /// Encodes a message from the backlog, and announces it as being of the type `sent_as`.
     fn adopt_as(
         &mut self,
         message: &mut Message,
         max: u64,
-        sent_as: Option<TypeId>,
+        sent_as: TypeId,
     ) -> Result<(), EncodeFault> {
         let Message { flags, content, meta } = message;
-        let begins_with_schema = sent_as == Some(Self::described_type());
-        self.begin_rerouted_type(content, sent_as);
+        let begins_with_schema = sent_as == Self::described_type();
+        let is_new_type = !self.is_of_last_type(sent_as);
+        if is_new_type {
+            self.begin_type(sent_as);
+        }
 
         let mut passed = None;
         self.append(*flags, Some(meta), max, |writer, last_shape, types| match &*content {
@@ -172,7 +169,9 @@ impl Outbound {
         if let Some(passed) = passed {
             self.hold_passed(*passed);
         }
-        self.on_rerouted_type_begun(content, sent_as);
+        if is_new_type {
+            self.on_type_begun(sent_as);
+        }
         if self.has_schema_update() {
             self.announce_schema_update();
         }
@@ -219,11 +218,7 @@ impl Outbound {
             &mut SentTypes,
         ) -> Result<(), EncodeError>,
     ) -> Result<(), EncodeFault> {
-        // A receiver that does not support headers would read their block as a part of the message.
-        let block = match meta.as_deref() {
-            Some(meta) if self.sends_headers && meta.has_block() => Some(meta),
-            _ => None,
-        };
+        let block = meta.as_deref().filter(|meta| meta.has_block());
         let mut flags = meta.as_ref().map_or(flags, |meta| meta.flags(flags));
         if block.is_some() {
             flags = flags.with(Flags::HEADERS);
@@ -245,7 +240,7 @@ impl Outbound {
 
         // The receipt moves only after the encoding has succeeded, so that an error leaves `meta` as it was.
         if let Some(meta) = meta {
-            self.meta.keep(self.accepted.messages, meta, flags);
+            self.meta.keep(self.accepted.messages, meta);
         }
         self.on_appended(bytes);
         Ok(())
@@ -288,7 +283,7 @@ impl Outbound {
             let Some(chunk) = frame.chunk else {
                 for (seq, record) in (frame.first_seq..).zip(frame.records()) {
                     if is_wanted(seq) {
-                        let encoding = self.encoding_of(seq, &frame);
+                        let encoding = self.encoding_of(seq);
                         let message = self.restore(seq, record.flags, record.body, encoding);
                         into.push((seq, message));
                     }
@@ -305,7 +300,7 @@ impl Outbound {
                 pieces.push(piece);
             } else {
                 let seq = frame.first_seq;
-                let encoding = self.encoding_of(seq, &frame);
+                let encoding = self.encoding_of(seq);
                 let message = self.restore(seq, chunk.flags, piece, encoding);
                 into.push((seq, message));
             }
@@ -328,36 +323,29 @@ impl Outbound {
             meta.job = meta.job.or(self.job_origin.map(|origin| origin.job(seq)));
         }
 
-        let mut message = Message::encoded(flags, vec![piece], encoding, meta);
-        // The next receiver may not support schemas.
-        message.content.detach_schema();
-        message
+        Message::encoded(flags, vec![piece], encoding, meta)
     }
 }
 
 impl RetainedMeta {
-    /// Takes the receipt out of `meta`, and copies what else a frame with these `flags` lacks.
+    /// Takes the receipt out of `meta`, and copies what else the frame of its message lacks.
     #[inline(always)]
-    fn keep(&mut self, number: u64, meta: &mut Meta, flags: Flags) {
+    fn keep(&mut self, number: u64, meta: &mut Meta) {
         // A message that has only headers is complete in its frame, and costs no call.
-        let is_in_frame = flags.has(Flags::HEADERS) && !meta.is_restricted();
-        if !is_in_frame || meta.receipt.is_some() || meta.key.is_some() {
-            self.keep_fields(number, meta, flags);
+        if meta.is_restricted() || meta.receipt.is_some() || meta.key.is_some() {
+            self.keep_fields(number, meta);
         }
     }
 
     /// The part of [`keep`](Self::keep) that is not inlined into each sender.
-    fn keep_fields(&mut self, number: u64, meta: &mut Meta, flags: Flags) {
+    fn keep_fields(&mut self, number: u64, meta: &mut Meta) {
         if let Some(receipt) = meta.receipt.take() {
             self.receipts.push(number, receipt);
         }
         if let Some(key) = meta.key {
             self.keys.push(number, key);
         }
-
-        // The receiver does not support headers, but the next receiver of the message may.
-        let is_block_left_out = !flags.has(Flags::HEADERS) && meta.has_block();
-        if meta.is_restricted() || is_block_left_out {
+        if meta.is_restricted() {
             self.others.push(number, Box::new(Meta { key: None, ..meta.clone() }));
         }
     }

@@ -224,9 +224,7 @@ impl Outbound {
             self.signals.large_requested = false;
         }
 
-        if self.types.are_announced
-            && let Some(type_frame) = &frame.type_frame
-        {
+        if let Some(type_frame) = &frame.type_frame {
             out.push(Frame::new(self.id, type_frame.clone()));
         }
         out.push(Frame::new(self.id, payload));

@@ -7,6 +7,8 @@
 //! one that is being filled, at the start of the *arena*, the lane's current buffer. A *chunk* is `CHUNK` bytes, a
 //! little over 64 KiB.
 
+use std::convert::Infallible;
+
 use super::{Arena, ChunkHeader, SendBuffer, UnsentFrame};
 use crate::{
     Frame,
@@ -239,20 +241,22 @@ fn chunk_frame(arena: &mut Arena) -> UnsentFrame {
 
 impl postcard::ser_flavors::Flavor for &mut RecordWriter<'_> {
     type Output = ();
+    type PushError = Infallible;
+    type FinalizeError = Infallible;
 
     #[inline]
-    fn try_push(&mut self, byte: u8) -> postcard::Result<()> {
+    fn try_push(&mut self, byte: u8) -> Result<(), Infallible> {
         self.write(&[byte]);
         Ok(())
     }
 
     #[inline]
-    fn try_extend(&mut self, bytes: &[u8]) -> postcard::Result<()> {
+    fn try_extend(&mut self, bytes: &[u8]) -> Result<(), Infallible> {
         self.write(bytes);
         Ok(())
     }
 
-    fn finalize(self) -> postcard::Result<()> {
+    fn finalize(self) -> Result<(), Infallible> {
         Ok(())
     }
 }

@@ -51,12 +51,8 @@ pub(super) struct Account {
     pub(super) acked: Volume,
     /// The sending node waits for a report that all messages below this number are taken.
     pub(super) flush_below: u64,
-    /// The lane leads to a worker, and may have one slot at a time.
-    pub(super) has_one_slot: bool,
     /// The sending node was asked to return unused slots, but keeps them for waiting messages.
     pub(super) keeps_slots: bool,
-    /// The number of heartbeats for which the lane has had unused slots.
-    pub(super) idle_heartbeats: u8,
     /// The lane leads to a server, and gets standing slots.
     pub(super) is_holder: bool,
     /// The lane is in the server's queue for standing slots.
@@ -260,9 +256,7 @@ impl Account {
     /// Whether the lane has unused slots of a worker, and was neither asked for them nor may keep them for now.
     pub(super) fn may_be_asked_for_slots(&self) -> bool {
         let is_idle = self.is_attached && !self.is_queued && self.unused().messages > 0;
-        // The second heartbeat shows that a slot has been unused for a whole interval.
-        let may_keep = self.keeps_slots || (self.has_one_slot && self.idle_heartbeats < 2);
-        is_idle && !may_keep && !self.is_asked()
+        is_idle && !self.keeps_slots && !self.is_asked()
     }
 
     /// Whether the lane has slots that it was asked for, and has neither used nor returned them.
@@ -273,12 +267,6 @@ impl Account {
     /// Whether the lane has owed slots for a whole heartbeat interval, which the second heartbeat shows.
     pub(super) fn is_late(&self) -> bool {
         self.owing_heartbeats > 1 && self.owes_slots()
-    }
-
-    /// Whether the lane gets no further slot of a worker: it is held back, or it is limited to one slot and
-    /// has that slot, with or without a job in it.
-    pub(super) fn gets_no_slot(&self) -> bool {
-        self.is_held_back || (self.has_one_slot && self.used().messages > 0)
     }
 
     /// Whether all messages that have arrived are taken.

@@ -34,15 +34,6 @@ impl Window {
         Self { is_worker: true, ..self }
     }
 
-    /// Limits a lane to one slot, because its sending node does not settle jobs individually (protocol rule 31). The
-    /// lane keeps an unused slot for at least one heartbeat, because such a node returns it at once when asked, even if
-    /// a message is about to use it.
-    pub(crate) fn limit_to_one_slot(&mut self, id: AccountId) {
-        if let Some(account) = self.accounts.get_mut(&id) {
-            account.has_one_slot = true;
-        }
-    }
-
     /// Records whether a message in the lane is waiting for a slot. If so, and the lane is short of slots, queues the
     /// lane.
     pub(crate) fn want_slots(&mut self, id: AccountId, wanting: bool) {
@@ -55,27 +46,14 @@ impl Window {
         !self.credit_waiters.is_empty()
     }
 
-    /// Whether a heartbeat may free credit for a lane that lacks some. It ends the rush of a server, finds lanes late
-    /// and large messages slow, and lets the slot of a lane that is [limited to one](Self::limit_to_one_slot) be reclaimed.
+    /// Whether a heartbeat may free credit for a lane that lacks some. It ends the rush of a server, and finds lanes
+    /// late and large messages slow.
     #[inline]
     pub(crate) fn waits_for_heartbeat(&self) -> bool {
         if self.is_in_rush() || self.awaits_late_lane() {
             return true;
         }
-        if !self.has_credit_waiters() {
-            return false;
-        }
-        if self.large.may_become_slow(self.largest) {
-            return true;
-        }
-
-        // Nodes that are limited to one slot make no calls.
-        self.is_worker
-            && self.server.is_none()
-            && self
-                .accounts
-                .iter()
-                .any(|(_, account)| account.has_one_slot && account.unused().messages > 0)
+        self.has_credit_waiters() && self.large.may_become_slow(self.largest)
     }
 
     fn is_in_rush(&self) -> bool {
@@ -103,7 +81,7 @@ impl Window {
         let quarters = if account.is_drained() { 3 } else { 2 };
         let is_short = unused.messages * 4 <= self.fair_slots() * quarters || unused.bytes == 0;
 
-        if (is_short && !account.gets_no_slot()) || account.is_short_of_bytes() {
+        if (is_short && !account.is_held_back) || account.is_short_of_bytes() {
             self.enqueue(id);
         }
     }
@@ -174,10 +152,8 @@ impl Window {
 
         // The waiting lanes divide what is free evenly. If there are fewer slots than lanes, the first get one each.
         let waiters = self.credit_waiters.len() as u64;
-        let slots = if account.gets_no_slot() {
+        let slots = if account.is_held_back {
             0
-        } else if account.has_one_slot {
-            free.messages.min(1)
         } else {
             free.messages.min((free.messages / waiters).max(1))
         };
@@ -186,8 +162,8 @@ impl Window {
         let max_unused = (self.capacity.messages / self.min_shares).max(1);
         let slots = slots.min(max_unused.saturating_sub(unused.messages));
         if slots == 0 && unused.messages == 0 {
-            // Such a lane is queued again when the job in its only slot is settled, or when it is no longer held back.
-            return if account.gets_no_slot() {
+            // Such a lane is queued again when it is no longer held back.
+            return if account.is_held_back {
                 Lent::Served
             } else {
                 Lent::NoSlot
@@ -252,16 +228,6 @@ impl Window {
 
     /// Ages the unused slots and the large messages by one heartbeat, and queues the lanes that lack credit.
     pub(crate) fn on_heartbeat(&mut self) {
-        if self.is_worker {
-            for (_, account) in self.accounts.iter_mut() {
-                if account.unused().messages > 0 {
-                    account.idle_heartbeats = account.idle_heartbeats.saturating_add(1);
-                } else {
-                    account.idle_heartbeats = 0;
-                }
-            }
-        }
-
         self.large.age(self.largest);
         self.on_server_heartbeat();
         self.enqueue_all_short();

@@ -14,10 +14,7 @@ const PRIORITIES: [&str; 3] = ["high", "normal", "low"];
 impl Text {
     /// Writes the number of jobs in each state for each durable queue.
     pub(super) fn job_counts(&mut self, metrics: &Metrics) {
-        let mut queues = local_queues(&metrics.queues);
-        if let Some(leader) = leader(metrics) {
-            queues.extend(replicated_queues(&leader.queues));
-        }
+        let queues = labelled_queues(leader(metrics).map(|leader| &leader.queues));
 
         let family = gauge("dchan_waiting_jobs", "Jobs that are ready for a worker.");
         self.values(family, &queues, |jobs| jobs.waiting);
@@ -31,20 +28,11 @@ impl Text {
 
         let family = gauge("dchan_failed_jobs", "Jobs that have failed permanently.");
         self.values(family, &queues, |jobs| jobs.failed);
-
-        let family = gauge(
-            "dchan_faulty_queues",
-            "1 for each queue on this node that is damaged or cannot be opened.",
-        );
-        self.values(family, &local_queues(&metrics.queue_faults), |_reason| 1);
     }
 
     /// Writes the throughput and the latencies of each durable queue.
     pub(super) fn queue_activity(&mut self, metrics: &Metrics) {
-        let mut queues = local_queues(&metrics.queue_activity);
-        if let Some(leader) = leader(metrics) {
-            queues.extend(replicated_queues(&leader.queue_activity));
-        }
+        let queues = labelled_queues(leader(metrics).map(|leader| &leader.queue_activity));
 
         let family = gauge(
             "dchan_oldest_waiting_job_seconds",
@@ -90,12 +78,9 @@ impl Text {
         self.histograms(family, &queues, |queue| Some(&queue.runs));
     }
 
-    /// Writes what only replicated queues have: reruns, cancellations, expiries, schedules, limits and priorities.
-    pub(super) fn replicated_queue_activity(&mut self, metrics: &Metrics) {
-        let queues = match leader(metrics) {
-            Some(leader) => replicated_queues(&leader.queue_activity),
-            None => Vec::new(),
-        };
+    /// Writes the reruns, cancellations, expiries, schedules, limits and priorities of each queue.
+    pub(super) fn queue_details(&mut self, metrics: &Metrics) {
+        let queues = labelled_queues(leader(metrics).map(|leader| &leader.queue_activity));
 
         let family =
             counter("dchan_job_reruns_total", "Times that a job had to run again, by cause.");
@@ -179,7 +164,7 @@ impl Text {
         );
         self.values(family, &labelled_topics(&leader.unrouted_publishes), |count| *count);
 
-        let mut subscribers = replicated_queues(&leader.queue_activity);
+        let mut subscribers = labelled_queues(Some(&leader.queue_activity));
         subscribers.retain(|queue| queue.metrics.subscriptions > 0);
 
         let family = gauge("dchan_subscriptions", "Patterns that the queue is subscribed to.");
@@ -362,21 +347,10 @@ fn leader(metrics: &Metrics) -> Option<&QueueLeaderMetrics> {
     metrics.replica.as_ref()?.leader.as_ref()
 }
 
-/// Labels the queues on this node's own disk.
-fn local_queues<T>(queues: &BTreeMap<Namespace, T>) -> Vec<Labelled<'_, T>> {
+/// Labels the queues of the leader. Other nodes have none. Users' dashboards and alerts select by both labels.
+fn labelled_queues<T>(queues: Option<&BTreeMap<Namespace, T>>) -> Vec<Labelled<'_, T>> {
     let mut labelled = Vec::new();
-    for (name, metrics) in queues {
-        let labels = vec![label("namespace", name)];
-        labelled.push(Labelled { labels, metrics });
-    }
-    labelled
-}
-
-/// Labels the replicated queues that this node leads. An additional label keeps each apart from a local queue of the
-/// same name, because a counter that included both would decrease when the leader changes.
-fn replicated_queues<T>(queues: &BTreeMap<Namespace, T>) -> Vec<Labelled<'_, T>> {
-    let mut labelled = Vec::new();
-    for (name, metrics) in queues {
+    for (name, metrics) in queues.into_iter().flatten() {
         let labels = vec![label("namespace", name), label("replicated", &true)];
         labelled.push(Labelled { labels, metrics });
     }

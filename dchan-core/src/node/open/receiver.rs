@@ -20,7 +20,6 @@ use crate::{
     lane::{DEFAULT_CAPACITY, Volume},
     log::clamp_setting,
     node::{Inner, guard::NodeGuard, tap::TapHost},
-    wire::Features,
 };
 
 /// Configures a [`Receiver`]. Created by [`Node::receiver`]; await it to open the receiver.
@@ -174,7 +173,7 @@ impl<T> OpenReceiver<T> {
     ///   [`Times::lane`](crate::Times::lane).
     ///
     /// One outage can have several of these causes, and an error for each. A sender that ends without ever having reached this
-    /// receiver goes unnoticed, as do the first broadcasts of a node older than version 0.8.
+    /// receiver goes unnoticed.
     ///
     /// ```
     /// # use std::collections::HashMap;
@@ -267,11 +266,7 @@ impl Inner {
     }
 
     fn next_receiver_id(&self, flags: u64) -> ReceiverId {
-        let mut counter = self.next_receiver.fetch_add(1, Ordering::Relaxed);
-        // Senders rely on this release's features when they see a flag. Tests switch some off.
-        if self.shared.own_features().has(Features::OURS) {
-            counter += flags;
-        }
+        let counter = self.next_receiver.fetch_add(1, Ordering::Relaxed) + flags;
         ReceiverId { boot: self.shared.me.boot, counter }
     }
 

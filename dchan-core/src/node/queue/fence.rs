@@ -1,4 +1,4 @@
-//! Failover of replicated queues: a new leader raises the fence of a process, and asks it for the jobs that earlier
+//! Failover of the queues: a new leader raises the fence of a process, and asks it for the jobs that earlier
 //! leaders have lent (protocol rule 59).
 //!
 //! A *fence* is a fencing token, which is higher for each later leader. A job that waits in an inbox is *fenced off* if
@@ -11,14 +11,12 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     future::ready,
     sync::Arc,
+    time::Duration,
 };
 
 use serde::{Deserialize, Serialize};
 
-use super::{
-    JobState, QueueHost,
-    find::{ANSWER_TIMEOUT, MAX_JOBS_PER_REQUEST},
-};
+use super::QueueHost;
 use crate::{
     CallError, JobId, Namespace, NodeId,
     inbox::{Ended, Inbox},
@@ -30,6 +28,21 @@ use crate::{
     peers::Shared,
     wire::NackReason,
 };
+
+/// The maximum number of jobs in one request.
+const MAX_JOBS_PER_REQUEST: usize = 10_000;
+
+/// The timeout for a node's reply.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The state of a lent job, as reported by a node with workers.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum JobState {
+    /// A worker holds the job, either buffered or in progress.
+    InHand,
+    /// A worker has finished with the job, with this outcome.
+    Over(JobOutcome),
+}
 
 /// The outcome of a [fenced](super::QueueSender::lend_fenced) job, as the process of its worker remembers it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -65,7 +78,6 @@ struct RaiseFence {
     fence: u64,
     jobs: Vec<LoanKey>,
     /// Whether the workers that have these jobs are told to stop.
-    #[serde(default)]
     cancels: bool,
 }
 
@@ -100,8 +112,6 @@ impl QueueHost<'_> {
     /// A job with this very fence that still waits in an inbox is `InHand`, but goes back instead of beginning. A leader
     /// asks for its own jobs only to hand over. The fence 0 stops no job.
     ///
-    /// Nodes up to release 0.5 leave returned jobs out. A node of release 0.3 has no fence, and compares only the ids.
-    ///
     /// # Errors
     ///
     /// Returns a [`CallError`] if the process does not answer, or is not in the membership view. Ask again unless it
@@ -112,10 +122,7 @@ impl QueueHost<'_> {
         fence: u64,
         jobs: &[(JobId, u64)],
     ) -> Result<Vec<(JobId, u64, JobState)>, CallError> {
-        let by_stamps = || self.ask_fenced(node, fence, jobs, false);
-        let by_ids = self.ask_by_ids(node, jobs);
-        let found = self.ask_any_release(node, by_stamps, by_ids).await?;
-
+        let found = self.ask_fenced(node, fence, jobs, false).await?;
         Ok(found.into_iter().map(|((id, stamp), state)| (id, stamp, state)).collect())
     }
 
@@ -124,7 +131,7 @@ impl QueueHost<'_> {
     ///
     /// # Errors
     ///
-    /// Returns a [`CallError`] if the process does not answer, or runs release 0.3.
+    /// Returns a [`CallError`] if the process does not answer.
     pub async fn cancel_fenced(
         self,
         node: NodeId,
@@ -201,25 +208,6 @@ impl QueueHost<'_> {
             }
             for job in &over {
                 found.insert((job.id, job.stamp), JobState::Over(job.outcome()));
-            }
-        }
-        Ok(found)
-    }
-
-    /// Asks a node of release 0.3, which compares only ids. Of several states for an id, the last one counts.
-    async fn ask_by_ids(self, node: NodeId, jobs: &[LoanKey]) -> Result<Found, CallError> {
-        let ids: Vec<_> = jobs.iter().map(|(id, _)| (*id, None)).collect();
-        let states: BTreeMap<_, _> = match self.ask_for_jobs(node, None, &ids).await {
-            Ok(states) => states.into_iter().collect(),
-            // The node has never had a worker.
-            Err(CallError::NoServer { .. }) => BTreeMap::new(),
-            Err(error) => return Err(error),
-        };
-
-        let mut found = Found::new();
-        for &(id, stamp) in jobs {
-            if let Some(state) = states.get(&id) {
-                found.insert((id, stamp), state.clone());
             }
         }
         Ok(found)
@@ -307,4 +295,18 @@ fn held_jobs(inboxes: &[Arc<Inbox>], fence: u64) -> impl Iterator<Item = (LoanKe
         .iter()
         .flat_map(move |inbox| inbox.read(|core| core.fenced_jobs(fence)))
         .map(|(job, is_fenced_off)| ((job.id, job.stamp), is_fenced_off))
+}
+
+impl From<NackReason> for JobOutcome {
+    fn from(why: NackReason) -> Self {
+        match why {
+            NackReason::Returned => Self::Returned,
+            NackReason::Undecodable => Self::Unreadable,
+            NackReason::Failed(reason) => Self::Failed { reason, retry_in: None },
+            NackReason::Refused(reason) => Self::Refused { reason },
+            NackReason::Later(reason, millis) => {
+                Self::Failed { reason, retry_in: Some(Duration::from_millis(millis)) }
+            }
+        }
+    }
 }

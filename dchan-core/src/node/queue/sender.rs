@@ -11,9 +11,9 @@ use std::{fmt, num::NonZeroU64, sync::Arc};
 use bytes::Bytes;
 
 use crate::{
-    Headers, JobId, Namespace, NodeId, StoredMessage,
+    Headers, JobId, Namespace, NodeId,
     channel::{HostNode, OpenError},
-    lane::{Attempt, JobOutcome, JobOutcomes, Meta, Queued, ReceiptCell},
+    lane::{Attempt, JobOutcome, JobOutcomes, LoanMark, Meta, ReceiptCell},
     node::{Node, guard::NodeGuard},
     router::{Choice, Router},
 };
@@ -29,7 +29,7 @@ pub struct QueueSender {
     outcomes: Arc<JobOutcomes>,
 }
 
-/// A job that a queue has [lent](QueueSender::lend) to a worker. As long as this value exists, a worker that was
+/// A job that a queue has [lent](QueueSender::lend_fenced) to a worker. As long as this value exists, a worker that was
 /// considered lost can still report the job as done.
 #[derive(Debug)]
 pub struct LentJob(Arc<ReceiptCell>);
@@ -46,20 +46,7 @@ impl LentJob {
     }
 }
 
-/// A job that a durable queue sends to a worker.
-#[derive(Clone, Debug)]
-pub struct QueuedJob {
-    /// The id of the job, which is visible to workers.
-    pub id: JobId,
-    /// The number of previous attempts.
-    pub attempts: u32,
-    /// The headers of the job.
-    pub headers: Headers,
-    /// The payload of the job.
-    pub message: StoredMessage,
-}
-
-/// A [`QueuedJob`] whose message is in the form in which it is sent, and so needs no copy.
+/// A job that a queue sends to a worker. Its message is in the form in which it is sent, and so needs no copy.
 #[derive(Clone, Debug)]
 pub struct EncodedJob {
     /// The id of the job, which is visible to workers.
@@ -72,13 +59,7 @@ pub struct EncodedJob {
     pub message: Bytes,
 }
 
-impl From<QueuedJob> for EncodedJob {
-    fn from(QueuedJob { id, attempts, headers, message }: QueuedJob) -> Self {
-        Self { id, attempts, headers, message: message.to_bytes().into() }
-    }
-}
-
-/// How the leader of replicated queues lends a job.
+/// How the leader of the queues lends a job.
 #[derive(Clone, Debug)]
 pub struct Loan {
     /// The fencing token of the leader. It is at least 1, and higher than those of all earlier leaders in the cluster.
@@ -88,7 +69,7 @@ pub struct Loan {
     /// Marks the job as redelivered, even if it has had no attempt.
     pub may_have_run: bool,
     /// What the worker learns about the attempt.
-    pub attempt: Option<Box<Attempt>>,
+    pub attempt: Box<Attempt>,
 }
 
 impl QueueSender {
@@ -122,12 +103,6 @@ impl QueueSender {
         self.router.wait_until_closed().await;
     }
 
-    /// Sends a job. If no worker has a free slot, the job is buffered in this process, so call
-    /// [`has_room`](Self::has_room) first.
-    pub fn send(&self, job: QueuedJob) {
-        self.lend(job, None, None);
-    }
-
     /// Like [`has_room`](Self::has_room), but reserves the worker's slot against other nodes until the result is
     /// dropped.
     pub async fn keep_place(&self) -> Option<impl Send + '_> {
@@ -149,40 +124,15 @@ impl QueueSender {
         self.router.wait_for_slots().await;
     }
 
-    /// Like [`send`](Self::send), but returns a handle to the job.
+    /// Sends a job, and returns a handle to it. If no worker has a free slot, the job is buffered in this process, so
+    /// call [`has_room`](Self::has_room) first. If the process of the worker has seen a higher fence, the job does not
+    /// begin, and its outcome is `Returned`.
     ///
-    /// `stamp` distinguishes the job from earlier and later jobs with the same id. `lost` is the handle from an earlier
-    /// attempt whose worker was lost; passing it ensures that only the first `done` counts.
-    pub fn lend(&self, job: QueuedJob, stamp: Option<u64>, lost: Option<LentJob>) -> LentJob {
-        let meta = Meta { queued: Queued::with_stamp(stamp), ..Meta::default() };
-        self.lend_with(job.into(), meta, false, lost)
-    }
-
-    /// Like [`lend`](Self::lend), for a [`fenced_lender`](super::QueueHost::fenced_lender). If the process of the
-    /// worker has seen a higher fence, the job does not begin, and its outcome is `Returned`.
-    ///
-    /// `lost` must be a handle from this sender.
+    /// `lost` is this sender's handle from an earlier attempt whose worker was lost. Passing it ensures that only the
+    /// first `done` counts.
     pub fn lend_fenced(&self, job: EncodedJob, loan: Loan, lost: Option<LentJob>) -> LentJob {
-        // A fence of 0 is raised to 1, so that the job does not count as unfenced.
-        let fence = Some(NonZeroU64::new(loan.fence).unwrap_or(NonZeroU64::MIN));
-        let meta = Meta {
-            queued: Queued::Stamped(loan.stamp),
-            fence,
-            attempt: loan.attempt,
-            ..Meta::default()
-        };
-        self.lend_with(job, meta, loan.may_have_run, lost)
-    }
-
-    /// Passes a job to the router. `meta` has the stamp and the fence, and the rest of it is filled in from `job`.
-    fn lend_with(
-        &self,
-        job: EncodedJob,
-        meta: Meta,
-        may_have_run: bool,
-        lost: Option<LentJob>,
-    ) -> LentJob {
         let EncodedJob { id, attempts, headers, message } = job;
+        let Loan { fence, stamp, may_have_run, attempt } = loan;
 
         // The new attempt shares the receipt of the lost one, so that only the first `done` of the two counts.
         let lent = match lost {
@@ -190,7 +140,15 @@ impl QueueSender {
             None => LentJob(Arc::new(ReceiptCell::of_queued_job(id, self.outcomes.clone()))),
         };
 
-        let meta = Meta { headers, job: Some(id), receipt: Some(lent.0.clone()), ..meta };
+        let fence = NonZeroU64::new(fence).unwrap_or(NonZeroU64::MIN);
+        let meta = Meta {
+            headers,
+            job: Some(id),
+            loan: Some(LoanMark { stamp, fence }),
+            attempt: Some(attempt),
+            receipt: Some(lent.0.clone()),
+            ..Meta::default()
+        };
         self.router.send_queued(message, attempts, may_have_run, meta);
         lent
     }
@@ -215,11 +173,6 @@ impl QueueSender {
         self.outcomes.wait(into).await;
     }
 
-    /// Moves all available outcomes to `into` without waiting. Returns whether there were any.
-    pub fn take_outcomes(&self, into: &mut Vec<(JobId, JobOutcome)>) -> bool {
-        self.outcomes.take(into)
-    }
-
     /// Returns the maximum size of a job in bytes, including the schema of its type.
     pub fn max_message(&self) -> u64 {
         self.router.max_message
@@ -229,9 +182,7 @@ impl QueueSender {
 impl Drop for QueueSender {
     fn drop(&mut self) {
         // A released router would go on delivering its jobs, but a leader whose term has ended must send nothing more.
-        if self.router.choice.is_fenced() {
-            self.router.resign();
-        }
+        self.router.resign();
         self.host.release_router(&self.router);
     }
 }

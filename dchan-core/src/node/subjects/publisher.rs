@@ -322,21 +322,3 @@ impl Inner {
         self.closing.run_until_cancelled(applied).await.ok_or(OpenError::NodeStopped)
     }
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::Boot;
-
-    /// If this fails, nodes of different versions disagree. Fix the code, not the bytes.
-    #[test]
-    fn recorded_greetings_stay() {
-        let from = ReceiverId { boot: Boot(1), counter: 2 };
-        let to = ReceiverId { boot: Boot(3), counter: 4 };
-        let greeting = Greeting { from, to, version: Version(5), lanes: LanesAnswered::Later };
-        assert_eq!(postcard::to_allocvec(&greeting).unwrap(), [1, 2, 3, 4, 5, 1]);
-
-        let reply = Some(LanesAnswered::BeforePublishing);
-        assert_eq!(postcard::to_allocvec(&reply).unwrap(), [1, 0]);
-    }
-}

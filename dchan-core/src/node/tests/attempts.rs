@@ -10,7 +10,6 @@ use crate::{
         jobs::{next, soon},
         node, node_with, two,
     },
-    wire::Features,
 };
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -80,26 +79,6 @@ async fn a_failed_job_waits_as_long_as_its_sender_or_worker_says_and_takes_no_sl
             sleep(SECOND / 100).await;
         }
     }
-}
-
-/// It does not know that a job can be delayed, and would end the connection.
-#[tokio::test(start_paused = true)]
-async fn an_earlier_sender_tries_again_at_once() {
-    let (network, list) = (MemoryNetwork::new(1), StaticMembership::new());
-    let (old, new) = (node(&network, &list, "o:1").await, node(&network, &list, "n:1").await);
-    let features = Features::WORK | Features::CALL_BACK | Features::TYPES;
-    old.inner().shared.features.set(features).expect("it has spoken to nobody yet");
-    let mut worker = new.worker::<u64>("jobs").await.unwrap();
-    // That it has these pauses is not what an earlier node does: they tell its way from ours.
-    let sender = old.sender::<u64>("jobs").at_least_once().retry_after(SECOND..=SECOND);
-    let sender = sender.await.unwrap();
-    soon("a worker", sender.send(1)).await.unwrap();
-    next(&mut worker).await.retry_in(3600 * SECOND);
-    let job = timeout(2 * SECOND, next(&mut worker))
-        .await
-        .expect("it was no time of this worker");
-    assert_eq!(job.attempt(), 2);
-    job.done();
 }
 
 /// Without a bound, a service that is away would fill the memory of all who send to it.

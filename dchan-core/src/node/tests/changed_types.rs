@@ -1,10 +1,10 @@
 //! Senders and receivers whose types have changed, and still fit.
 
-mod by_position;
 mod dynamic;
 mod generated;
 mod generator;
 mod limits;
+mod replaced_fields;
 
 use std::{collections::BTreeMap, fmt::Debug};
 
@@ -14,10 +14,7 @@ use crate::node::{
     tests::jobs::soon,
     tests::{node, two},
 };
-use crate::{
-    CallError, Client, DeadLetter, MemoryNetwork, Node, SendError, Sender, StaticMembership,
-    wire::Features,
-};
+use crate::{CallError, Client, DeadLetter, MemoryNetwork, Node, Sender, StaticMembership};
 
 mod v1 {
     #[derive(Clone, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
@@ -264,24 +261,4 @@ async fn announcements_come_again_after_a_broken_connection() {
         }
     }
     soon("flush", sender.flush()).await.unwrap();
-}
-
-/// Nodes of the releases: without any features, and with those of the second one.
-#[tokio::test(start_paused = true)]
-async fn earlier_nodes_get_equal_types_and_none_that_need_names() {
-    let second = Features::WORK | Features::CALL_BACK | Features::TYPES;
-    for features in [Features::default(), second] {
-        let (network, list) = (MemoryNetwork::new(1), StaticMembership::new());
-        let new = node(&network, &list, "n:1").await;
-        let old = node(&network, &list, "o:1").await;
-        old.inner().shared.features.set(features).expect("it has spoken to nobody yet");
-        let same = || orders(20).into_iter().map(|(old, _)| (old.clone(), old)).collect();
-        arrive(&new, &old, "there", same()).await;
-        arrive(&old, &new, "back", same()).await;
-        let _receiver = old.receiver::<Sparse>("sparse").await.unwrap();
-        let sender = new.sender::<Sparse>("sparse").await.unwrap();
-        let sparse = Sparse { id: 1, note: None, more: BTreeMap::new() };
-        let refused = soon("send", sender.send(sparse)).await;
-        assert!(matches!(refused, Err(SendError::Encode { .. })), "{refused:?}");
-    }
 }

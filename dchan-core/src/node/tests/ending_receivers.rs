@@ -4,7 +4,7 @@ use futures::TryStreamExt;
 use tokio::time::{sleep, timeout};
 
 use super::{lagging::lagging_node, log_file::LogFile, *};
-use crate::{Faults, wire::Features};
+use crate::Faults;
 
 const LAG: Duration = Duration::from_secs(1);
 const FOR_EVER: Duration = Duration::from_secs(20);
@@ -100,21 +100,6 @@ async fn a_sender_that_has_finished_before_the_receiver_opens_does_not_count() {
         drop(from.sender::<u64>("n").await.unwrap());
         timeout(FOR_EVER, ending_receiver(to).await.recv()).await.unwrap_err();
     }
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_node_of_an_earlier_release_is_not_asked() {
-    let Cluster { a, b, c, .. } = &start().await;
-    c.inner()
-        .shared
-        .features
-        .set(Features::OURS.without(Features::SENDERS))
-        .unwrap();
-    let _unknown = c.sender::<u64>("n").await.unwrap();
-
-    let receiver = ending_receiver(a).await;
-    b.sender::<u64>("n").await.unwrap().send(1).await.unwrap();
-    assert_eq!(timeout(LAG / 2, all_of(receiver)).await.unwrap(), [1]);
 }
 
 #[tokio::test(start_paused = true)]

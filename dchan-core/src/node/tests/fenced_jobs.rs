@@ -1,4 +1,4 @@
-//! Jobs of replicated queues, whose leader changes, and the last calls of a node that shuts down.
+//! Jobs of queues, whose leader changes, and the last calls of a node that shuts down.
 
 use std::{
     future::{pending, ready},
@@ -11,44 +11,29 @@ use tokio::time::{Instant, sleep, timeout};
 use super::{
     cluster::{Cluster, remove},
     jobs::{next, soon},
+    lending::{job, lender, loan_of, outcomes, send},
 };
 use crate::{
-    Headers, JobId, JobOutcome, JobState, Namespace, Node, QueueSender, QueuedJob, StoredMessage,
-    Worker,
-    internal::{FencedOutcome, FinalCalls, Loan, QueueHost},
+    JobId, Namespace, Node, Worker,
+    internal::{
+        EncodedJob, FencedOutcome, FinalCalls, JobOutcome, JobState, QueueHost, QueueSender,
+    },
 };
 
 const SECOND: Duration = Duration::from_secs(1);
 const DONE: JobState = JobState::Over(JobOutcome::Done);
 const RETURNED: JobState = JobState::Over(JobOutcome::Returned);
 
-fn job(id: u128, message: StoredMessage) -> QueuedJob {
-    QueuedJob { id: JobId(id), attempts: 0, headers: Headers::default(), message }
-}
-
-fn number(id: u128) -> QueuedJob {
-    job(id, StoredMessage::new(&7u64).unwrap())
-}
-
-fn lender(node: &Node) -> QueueSender {
-    QueueHost(node).fenced_lender("jobs").unwrap()
+fn number(id: u128) -> EncodedJob {
+    job(id, &7u64)
 }
 
 /// Lends a job, whose stamp is its fence, and waits until it has arrived.
-async fn lend(queue: &QueueSender, job: QueuedJob, fence: u64) {
+async fn lend(queue: &QueueSender, job: EncodedJob, fence: u64) {
     assert!(soon("room", queue.has_room()).await);
-    queue.lend_fenced(
-        job.into(),
-        Loan { fence, stamp: fence, may_have_run: false, attempt: None },
-        None,
-    );
+    let loan = loan_of(&job, fence);
+    queue.lend_fenced(job, loan, None);
     sleep(SECOND).await;
-}
-
-async fn outcomes(queue: &QueueSender) -> Vec<(u128, JobOutcome)> {
-    let mut outcomes = Vec::new();
-    soon("an outcome", queue.outcomes(&mut outcomes)).await;
-    outcomes.into_iter().map(|(job, outcome)| (job.0, outcome)).collect()
 }
 
 /// Raises the fence of `at`, and asks for the jobs 1 to 4 with the stamp 1.
@@ -69,7 +54,7 @@ async fn a_job_of_an_earlier_leader_is_reported_or_never_begins() {
         let cluster = Cluster::start().await;
         let ([old, new, _], at) = (cluster.nodes(), cluster.nodes()[at]);
         let mut worker = at.worker::<u64>("jobs").at_once(4).await.unwrap();
-        let queue = lender(old);
+        let queue = lender(old, "jobs");
         for id in 1..=3 {
             lend(&queue, number(id), 1).await;
         }
@@ -80,7 +65,7 @@ async fn a_job_of_an_earlier_leader_is_reported_or_never_begins() {
         lend(&queue, number(4), 1).await;
         gets_nothing(&mut worker).await;
         assert_eq!(outcomes(&queue).await, [3, 4].map(|id| (id, JobOutcome::Returned)));
-        let queue = lender(new);
+        let queue = lender(new, "jobs");
         lend(&queue, number(3), 2).await;
         assert_eq!(next(&mut worker).await.id(), JobId(3));
     }
@@ -90,8 +75,8 @@ async fn a_job_of_an_earlier_leader_is_reported_or_never_begins() {
 async fn a_job_that_waits_in_an_inbox_during_a_handover_is_not_missing_afterwards() {
     let Cluster { a: old, b: new, c: at, .. } = Cluster::start().await;
     let mut worker = at.worker::<u64>("jobs").await.unwrap();
-    let queue = lender(&old);
-    lend(&queue, job(1, StoredMessage::new(&"no number").unwrap()), 1).await;
+    let queue = lender(&old, "jobs");
+    lend(&queue, job(1, &"no number"), 1).await;
     assert_eq!(ask(&old, &at, 1).await, [(1, JobState::InHand)]);
 
     gets_nothing(&mut worker).await;
@@ -102,7 +87,7 @@ async fn a_job_that_waits_in_an_inbox_during_a_handover_is_not_missing_afterward
 async fn a_question_without_a_fence_stops_no_job() {
     let Cluster { a: leader, b: at, .. } = Cluster::start().await;
     let mut worker = at.worker::<u64>("jobs").await.unwrap();
-    let queue = lender(&leader);
+    let queue = lender(&leader, "jobs");
     lend(&queue, number(1), 1).await;
 
     assert_eq!(ask(&leader, &at, 0).await, [(1, JobState::InHand)]);
@@ -114,7 +99,7 @@ async fn the_fence_holds_for_a_first_worker_that_opens_later() {
     let Cluster { a: old, b: new, c: at, .. } = Cluster::start().await;
     assert_eq!(QueueHost(&new).fence_and_find(at.id(), 2, &[]).await.unwrap(), []);
     let mut worker = at.worker::<u64>("jobs").await.unwrap();
-    let queue = lender(&old);
+    let queue = lender(&old, "jobs");
     lend(&queue, number(1), 1).await;
     gets_nothing(&mut worker).await;
     assert_eq!(outcomes(&queue).await, [(1, JobOutcome::Returned)]);
@@ -125,7 +110,7 @@ async fn a_job_raises_the_fence_for_all_queues() {
     let Cluster { a: old, b: new, c: at, .. } = Cluster::start().await;
     let mut mails = at.worker::<u64>("mails").await.unwrap();
     let mut worker = at.worker::<u64>("jobs").await.unwrap();
-    let (deposed, queue) = (lender(&old), QueueHost(&new).fenced_lender("mails").unwrap());
+    let (deposed, queue) = (lender(&old, "jobs"), lender(&new, "mails"));
     lend(&deposed, number(1), 1).await;
     lend(&queue, number(2), 2).await;
     next(&mut mails).await.done();
@@ -135,10 +120,10 @@ async fn a_job_raises_the_fence_for_all_queues() {
 #[tokio::test(start_paused = true)]
 async fn large_jobs_are_found_and_fenced() {
     let Cluster { a: old, b: new, c: other, .. } = Cluster::start().await;
-    let large = |id| job(id, StoredMessage::new(&"x".repeat(300_000)).unwrap());
+    let large = |id| job(id, &"x".repeat(300_000));
     for at in [&old, &other] {
         let mut worker = at.worker::<String>("jobs").at_once(2).await.unwrap();
-        let queue = lender(&old);
+        let queue = lender(&old, "jobs");
         lend(&queue, large(1), 1).await;
         lend(&queue, large(2), 1).await;
         let begun = soon("a job", worker.recv()).await.unwrap().unwrap();
@@ -155,19 +140,15 @@ async fn a_dropped_sender_leaves_workers_only_the_jobs_that_they_have_begun() {
     let Cluster { a: old, b: new, c: other, .. } = Cluster::start().await;
     for at in [&old, &other] {
         let mut worker = at.worker::<u64>("jobs").at_once(3).await.unwrap();
-        let queue = lender(&old);
+        let queue = lender(&old, "jobs");
         for id in 1..=3 {
             lend(&queue, number(id), 1).await;
         }
         // This one waits in the router.
-        queue.lend_fenced(
-            number(4).into(),
-            Loan { fence: 1, stamp: 1, may_have_run: false, attempt: None },
-            None,
-        );
+        send(&queue, number(4));
         let (first, second) = (next(&mut worker).await, next(&mut worker).await);
         drop(queue);
-        let later = lender(&old);
+        let later = lender(&old, "jobs");
         sleep(SECOND).await;
         first.done();
         gets_nothing(&mut worker).await;
@@ -194,25 +175,6 @@ async fn a_dropped_sender_leaves_workers_only_the_jobs_that_they_have_begun() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_own_queue_of_the_same_name_is_independent() {
-    let Cluster { a: home, b: at, .. } = Cluster::start().await;
-    let (own, fenced) = (QueueHost(&home).lender("jobs").unwrap(), lender(&home));
-    let _lent = own.lend(number(1), Some(1), None);
-    fenced.recall();
-    let mut worker = at.worker::<u64>("jobs").at_once(2).await.unwrap();
-    let of_own = next(&mut worker).await;
-    lend(&fenced, number(2), 1).await;
-    assert!(next(&mut worker).await.done().await);
-    assert_eq!(outcomes(&fenced).await, [(2, JobOutcome::Done)]);
-    assert_eq!(ask(&home, &at, 2).await, [(2, DONE)]);
-    let (found, _) = home.find_jobs(&[JobId(1), JobId(2)]).await;
-    assert_eq!(found, [(JobId(1), JobState::InHand)]);
-    drop(fenced);
-    assert!(of_own.done().await);
-    assert_eq!(outcomes(&own).await, [(1, JobOutcome::Done)]);
-}
-
-#[tokio::test(start_paused = true)]
 async fn a_process_that_does_not_answer_is_an_error() {
     let Cluster { network, list, a: leader, b: at, .. } = Cluster::start().await;
     assert_eq!(ask(&leader, &at, 1).await, []);
@@ -227,7 +189,7 @@ async fn a_process_that_does_not_answer_is_an_error() {
 #[tokio::test(start_paused = true)]
 async fn a_leader_that_shuts_down_reports_its_running_job_and_loses_no_worker() {
     let Cluster { a: old, b: new, c: other, .. } = Cluster::start().await;
-    let queue = lender(&old);
+    let queue = lender(&old, "jobs");
     let mut there = other.worker::<u64>("jobs").await.unwrap();
     lend(&queue, number(1), 1).await;
     let _running_there = next(&mut there).await;

@@ -14,7 +14,6 @@ use crate::{
         taps::tapped,
         two,
     },
-    wire::Features,
 };
 
 /// More than fits into one frame.
@@ -144,32 +143,21 @@ async fn a_job_keeps_its_id_when_its_worker_is_lost() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_does_not_know_headers_gets_the_message_without() {
+async fn messages_that_another_node_hands_back_keep_their_headers() {
     let (network, list) = (MemoryNetwork::new(1), StaticMembership::new());
-    let (old, new) = (node(&network, &list, "o:1").await, node(&network, &list, "n:1").await);
-    let features = Features::WORK | Features::CALL_BACK | Features::TYPES | Features::DELAYS;
-    old.inner().shared.features.set(features).expect("it has spoken to nobody yet");
-    let unused = old.receiver::<Vec<u8>>("n").capacity(2).await.unwrap();
-    let sender = new.sender::<Vec<u8>>("n").await.unwrap();
+    let (there, here) = (node(&network, &list, "t:1").await, node(&network, &list, "h:1").await);
+    let unused = there.receiver::<Vec<u8>>("n").capacity(2).await.unwrap();
+    let sender = here.sender::<Vec<u8>>("n").await.unwrap();
     send(&sender, vec![7; 16], "1").await;
     send(&sender, vec![7; LARGE], "2").await;
     sleep(Duration::from_secs(1)).await;
-    // The sending node still has the headers.
-    let mut receiver = new.receiver::<Vec<u8>>("n").await.unwrap();
+
+    let mut receiver = here.receiver::<Vec<u8>>("n").await.unwrap();
     unused.hand_back().await;
     for (order, len) in [("1", 16), ("2", LARGE)] {
         let delivery = soon("a message", receiver.recv_delivery()).await.unwrap().unwrap();
         assert!(delivery.value == vec![7; len]);
         assert_eq!(delivery.headers().get("order"), Some(order));
-    }
-    let mut receiver = {
-        drop(receiver);
-        old.receiver::<Vec<u8>>("n").await.unwrap()
-    };
-    for len in [16, LARGE] {
-        send(&sender, vec![7; len], "3").await;
-        let delivery = soon("a message", receiver.recv_delivery()).await.unwrap().unwrap();
-        assert!(delivery.value == vec![7; len] && delivery.headers().is_empty());
     }
 }
 

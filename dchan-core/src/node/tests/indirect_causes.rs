@@ -4,7 +4,7 @@ use futures::future::join_all;
 use tokio::time::{Instant, sleep};
 
 use super::{jobs::soon, lagging::lagging_node, *};
-use crate::{Client, Version, wire::Features};
+use crate::{Client, Version};
 
 /// A node with this lag gets a view in time only by fetching it.
 const ENDLESS_LAG: Duration = Duration::from_hours(1);
@@ -153,14 +153,13 @@ async fn a_peer_that_names_ever_lower_versions_delays_two_broadcasts() {
     assert!(began.elapsed() < Duration::from_secs(5), "{:?}", began.elapsed());
 }
 
-/// A worker opens a receiver in each of five jobs, and their sender broadcasts when each is done. Returns how many
-/// receivers each broadcast had.
-async fn broadcast_after_each_job(features_of_publisher: Features) -> Vec<usize> {
+/// A worker opens a receiver in each of five jobs, and their sender broadcasts when each is done.
+#[tokio::test(start_paused = true)]
+async fn a_receiver_gets_the_broadcast_that_follows_the_job_which_has_opened_it() {
     let (network, list) = (MemoryNetwork::new(1), StaticMembership::new());
     let subscriber = node(&network, &list, "subscriber:1").await;
     let mut worker = subscriber.worker::<u64>("jobs").await.unwrap();
     let publisher = lagging_node(&network, &list, "publisher:1", ENDLESS_LAG).await;
-    publisher.inner().shared.features.set(features_of_publisher).unwrap();
     let jobs = publisher.sender::<u64>("jobs").await.unwrap();
     let events = publisher.sender::<u64>("events").await.unwrap();
 
@@ -175,16 +174,5 @@ async fn broadcast_after_each_job(features_of_publisher: Features) -> Vec<usize>
         receipt.taken_within(Duration::from_secs(1)).await.unwrap();
         copies.push(events.broadcast(event).await.unwrap());
     }
-    copies
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_receiver_gets_the_broadcast_that_follows_the_job_which_has_opened_it() {
-    assert_eq!(broadcast_after_each_job(Features::OURS).await, [1, 2, 3, 4, 5]);
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_sender_of_an_earlier_release_gets_no_version_with_the_outcome_of_a_job() {
-    let features = Features::OURS.without(Features::MANY_PEERS);
-    assert_eq!(broadcast_after_each_job(features).await, [0; 5]);
+    assert_eq!(copies, [1, 2, 3, 4, 5]);
 }

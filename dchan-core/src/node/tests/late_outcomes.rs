@@ -15,7 +15,6 @@ use crate::{
         jobs::{next, soon},
     },
     peers::Peer,
-    wire::Features,
 };
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -258,34 +257,6 @@ async fn a_job_whose_outcome_was_unknown_stays_so() {
     assert_eq!(soon("flush", sender.flush()).await, Err(FlushError { unknown: 1, dropped: 0 }));
     let ledger = sender.ledger();
     assert!(ledger.balances() && (ledger.unknown, ledger.taken) == (1, 0), "{ledger}");
-}
-
-/// The job runs again, as before.
-#[tokio::test(start_paused = true)]
-async fn a_late_job_of_an_earlier_sender_does_not_count() {
-    for heals_before in [false, true] {
-        let cluster = Cluster::start().await;
-        let features = Features::WORK | Features::CALL_BACK | Features::TYPES | Features::DELAYS;
-        cluster
-            .a
-            .inner()
-            .shared
-            .features
-            .set(features)
-            .expect("it has spoken to nobody yet");
-        let (mut worker, sender, mut receipt, job) = begin(&cluster).await;
-        cut(&cluster).await;
-        if heals_before {
-            heal(&cluster).await;
-        }
-        let done = job.done();
-        cluster.network.heal_all();
-        assert!(!soon("the sender's word", done).await);
-        let again = next(&mut worker).await;
-        assert_eq!((*again, again.attempt()), (7, 2));
-        assert!(soon("the sender's word", again.done()).await);
-        is_done(&sender, &mut receipt).await;
-    }
 }
 
 /// The worker's report arrives, the answer to that does not, and both nodes give the lane up.

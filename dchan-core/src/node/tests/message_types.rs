@@ -3,13 +3,8 @@
 use futures::FutureExt;
 use serde::{Deserialize, Serialize};
 
-use crate::node::{
-    tests::jobs::soon,
-    tests::{node, two},
-};
-use crate::{
-    CallError, Client, MemoryNetwork, ReceiptError, RecvError, StaticMembership, wire::Features,
-};
+use crate::node::{tests::jobs::soon, tests::two};
+use crate::{CallError, Client, ReceiptError, RecvError};
 
 /// The type of the senders.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
@@ -19,17 +14,8 @@ struct Order {
     note: Vec<u32>,
 }
 
-/// The type of a receiver. postcard alone decodes each `Order` as one of these, with other values.
-#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
-#[serde(rename = "Order")]
-struct Swapped {
-    count: u64,
-    id: u64,
-    note: Vec<u32>,
-}
-
 /// A type that does not fit, as an `Order` has no `shop`.
-#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename = "Order")]
 struct OfShop {
     count: u64,
@@ -42,6 +28,7 @@ struct OfShop {
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(rename = "Order")]
 struct Renamed {
+    #[serde(alias = "id")]
     number: u32,
     count: u64,
     note: Vec<u16>,
@@ -77,7 +64,7 @@ async fn messages_of_a_type_that_does_not_fit_are_dropped_from_the_first_one_on(
 }
 
 #[tokio::test(start_paused = true)]
-async fn another_name_or_size_changes_nothing() {
+async fn an_alias_or_another_size_changes_nothing() {
     let (_network, a, b) = two().await;
     let mut receiver = b.receiver::<Renamed>("orders").await.unwrap();
     let sender = a.sender::<Order>("orders").await.unwrap();
@@ -139,33 +126,15 @@ async fn of_two_types_on_a_channel_one_may_fit() {
     let (_network, a, b) = two().await;
     let mut receiver = b.receiver::<OfShop>("orders").await.unwrap();
     let bad = a.sender::<Order>("orders").await.unwrap();
-    let good = a.sender::<(u64, u64, Vec<u32>, u64)>("orders").await.unwrap();
+    let good = a.sender::<OfShop>("orders").await.unwrap();
     for count in 0..20 {
         bad.send(order(count)).await.unwrap();
-        good.send((count, 1, vec![], 9)).await.unwrap();
+        good.send(OfShop { count, id: 1, note: vec![], shop: 9 }).await.unwrap();
     }
     for count in 0..20 {
         soon("recv", receiver.recv()).await.unwrap_err();
         let expected = OfShop { count, id: 1, note: vec![], shop: 9 };
         assert_eq!(soon("recv", receiver.recv()).await, Ok(Some(expected)));
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_receiver_of_the_first_release_hears_nothing_of_types() {
-    let (network, list) = (MemoryNetwork::new(1), StaticMembership::new());
-    let (new, old) = (node(&network, &list, "n:1").await, node(&network, &list, "o:1").await);
-    old.inner()
-        .shared
-        .features
-        .set(Features::default())
-        .expect("it has spoken to nobody yet");
-    let mut receiver = old.receiver::<Swapped>("orders").await.unwrap();
-    let sender = new.sender::<Order>("orders").await.unwrap();
-    for count in 0..3 {
-        soon("send", sender.send(order(count))).await.unwrap();
-        let got = soon("recv", receiver.recv()).await.unwrap().unwrap();
-        assert_eq!((got.count, got.id), (7, count), "nobody has told of the type");
     }
 }
 

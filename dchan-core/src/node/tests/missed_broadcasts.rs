@@ -7,7 +7,6 @@ use tokio::{
 };
 
 use super::{jobs::soon, *};
-use crate::wire::Features;
 
 /// Takes broadcasts, which are numbered without gaps, and checks that each tells what is missing. Ends when none has come
 /// for two minutes. Returns the last number, and how many were missed.
@@ -143,26 +142,6 @@ async fn the_last_missed_broadcasts_are_counted_without_a_further_message() {
         let next = soon("a message", receiver.recv_delivery()).await.unwrap().unwrap();
         assert_eq!(next.missed, 0, "none is counted twice");
     }
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_receiver_of_an_earlier_release_learns_of_missed_broadcasts_with_the_next_one() {
-    let (_network, a, b) = two().await;
-    b.inner()
-        .shared
-        .features
-        .set(Features::OURS.without(Features::NOTICES))
-        .unwrap();
-    let mut receiver = b.receiver::<u64>("n").capacity(4).may_miss().await.unwrap();
-    let sender = a.sender::<u64>("n").await.unwrap();
-    for n in 0..3000 {
-        soon("a broadcast", sender.broadcast_with(padding(), n)).await.unwrap();
-    }
-    let taken = drain(&mut receiver).await;
-    assert_eq!(receiver.take_missed(), 0, "it cannot decode the notice");
-    soon("a broadcast", sender.broadcast(0)).await.unwrap();
-    let next = soon("a message", receiver.recv_delivery()).await.unwrap().unwrap();
-    assert!(taken + next.missed == 3000 && next.missed > 0, "{taken} taken");
 }
 
 #[tokio::test(start_paused = true)]

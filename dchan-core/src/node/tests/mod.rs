@@ -30,6 +30,7 @@ mod kept_broadcasts;
 mod keys;
 mod lagging;
 mod late_outcomes;
+mod lending;
 mod limits;
 mod log_file;
 mod lost_processes;
@@ -63,7 +64,6 @@ mod unreadable_messages;
 mod without_waiting;
 mod worker_slots;
 mod workers_under_faults;
-mod workers_with_old_senders;
 
 use futures::future::select_all;
 

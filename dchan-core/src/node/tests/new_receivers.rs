@@ -3,7 +3,7 @@
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{jobs::soon, lagging::lagging_node, *};
-use crate::{Client, Faults, Version, wire::Features};
+use crate::{Client, Faults, Version};
 
 const LAG: Duration = Duration::from_millis(300);
 
@@ -35,18 +35,6 @@ async fn subscribe_and_call(publisher: &Node, subscriber: &Node) -> Vec<usize> {
 async fn a_receiver_gets_the_broadcast_that_its_own_call_causes() {
     let (publisher, subscriber) = publisher_and_subscriber().await;
     assert_eq!(subscribe_and_call(&publisher, &subscriber).await, [1, 2, 3, 4, 5]);
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_publisher_of_an_earlier_release_is_not_told_which_view_it_needs() {
-    let (publisher, subscriber) = publisher_and_subscriber().await;
-    publisher
-        .inner()
-        .shared
-        .features
-        .set(Features::OURS.without(Features::NOTICES))
-        .unwrap();
-    assert_eq!(subscribe_and_call(&publisher, &subscriber).await, [0; 5]);
 }
 
 #[tokio::test(start_paused = true)]

@@ -243,8 +243,8 @@ async fn senders_hear_that_the_receiver_is_gone() {
 async fn a_sender_travels_in_messages_of_dchan_only() {
     let (_network, a, b) = two().await;
     let (sender, mut receiver) = a.channel::<u64>();
-    let error = postcard::to_allocvec(&sender).unwrap_err();
-    assert_eq!(error, postcard::Error::SerdeSerCustom);
+    let error = postcard::to_vec(&sender).unwrap_err();
+    assert!(matches!(error, postcard::SerializerError::Custom(_)), "{error}");
     drop(sender);
     assert_eq!(soon("the end", receiver.recv()).await, Ok(None));
     // One of a channel that others can find is opened there under its name.

@@ -8,37 +8,39 @@ use tokio::time::{sleep, timeout};
 use super::{
     cluster::{Cluster, kill, remove},
     jobs::{next, soon},
+    lending::{job, lender, loan_of, outcomes, send},
     node_with,
 };
 use crate::{
-    CallError, Headers, JobId, JobOutcome, JobState, QueueSender, QueuedJob, StoredMessage,
-    node::QueueHost,
+    CallError, Headers, JobId, Node,
+    internal::{EncodedJob, JobOutcome, JobState, QueueHost},
 };
 
 const SECOND: Duration = Duration::from_secs(1);
 
-fn job(id: u128, value: u64) -> QueuedJob {
-    let message = StoredMessage::new(&value).unwrap();
-    QueuedJob { id: JobId(id), attempts: 0, headers: Headers::default(), message }
-}
-
-async fn outcomes(queue: &QueueSender) -> Vec<(u128, JobOutcome)> {
-    let mut outcomes = Vec::new();
-    soon("an outcome", queue.outcomes(&mut outcomes)).await;
-    outcomes.into_iter().map(|(job, outcome)| (job.0, outcome)).collect()
+/// Asks `at` for jobs with this stamp, as a later leader does. The fence stays as it is.
+async fn find(
+    asking: &Node,
+    at: &Node,
+    ids: &[u128],
+    stamp: u64,
+) -> Result<Vec<(u128, JobState)>, CallError> {
+    let jobs: Vec<_> = ids.iter().map(|id| (JobId(*id), stamp)).collect();
+    let found = QueueHost(asking).fence_and_find(at.id(), 0, &jobs).await?;
+    Ok(found.into_iter().map(|(id, _, state)| (id.0, state)).collect())
 }
 
 #[tokio::test(start_paused = true)]
 async fn only_workers_get_them_wherever_they_are() {
     let Cluster { a: home, b: here, c: elsewhere, .. } = Cluster::start().await;
     let mut plain = elsewhere.receiver::<u64>("jobs").await.unwrap();
-    let queue = home.queue_sender("jobs").unwrap();
+    let queue = lender(&home, "jobs");
     assert!(timeout(60 * SECOND, queue.has_room()).await.is_err(), "a plain receiver");
     for node in [&home, &here] {
         let mut worker = node.worker::<u64>("jobs").await.unwrap();
         assert!(soon("room", queue.has_room()).await);
         let headers = Headers::from_iter([("shop", "eu")]);
-        queue.send(QueuedJob { attempts: 2, headers, ..job(7, 70) });
+        send(&queue, EncodedJob { attempts: 2, headers, ..job(7, &70u64) });
         let got = next(&mut worker).await;
         assert_eq!((*got, got.id(), got.attempt(), got.from()), (70, JobId(7), 3, home.id()));
         assert_eq!(got.headers().get("shop"), Some("eu"));
@@ -52,15 +54,15 @@ async fn only_workers_get_them_wherever_they_are() {
 #[tokio::test(start_paused = true)]
 async fn one_that_fails_goes_back_with_the_reason() {
     let Cluster { a: home, b: other, .. } = Cluster::start().await;
-    let queue = home.queue_sender("jobs").unwrap();
+    let queue = lender(&home, "jobs");
     for node in [&home, &other] {
         let mut worker = node.worker::<u64>("jobs").await.unwrap();
         assert!(soon("room", queue.has_room()).await);
-        queue.send(job(1, 10));
+        send(&queue, job(1, &10u64));
         next(&mut worker).await.fail("no paper");
-        queue.send(job(2, 20));
+        send(&queue, job(2, &20u64));
         next(&mut worker).await.retry_in(90 * SECOND);
-        queue.send(job(3, 30));
+        send(&queue, job(3, &30u64));
         next(&mut worker).await.refuse("no such printer");
         let mut all = Vec::new();
         while all.len() < 3 {
@@ -78,33 +80,34 @@ async fn one_that_fails_goes_back_with_the_reason() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_whose_worker_is_lost_goes_to_another_one() {
+async fn one_whose_worker_is_killed_goes_back_and_can_go_to_another_one() {
     let Cluster { a: home, b: first, c: second, .. } = Cluster::start().await;
-    let queue = home.queue_sender("jobs").unwrap();
+    let queue = lender(&home, "jobs");
     let mut lost = first.worker::<u64>("jobs").await.unwrap();
     assert!(soon("room", queue.has_room()).await);
-    queue.send(job(1, 10));
+    let lent = send(&queue, job(1, &10u64));
     let _begun = next(&mut lost).await;
     let mut worker = second.worker::<u64>("jobs").await.unwrap();
     kill(&first).await;
+    assert_eq!(outcomes(&queue).await, [(1, JobOutcome::Lost)]);
+
+    let retry = EncodedJob { attempts: 1, ..job(1, &10u64) };
+    let loan = loan_of(&retry, 1);
+    queue.lend_fenced(retry, loan, Some(lent));
     let again = next(&mut worker).await;
     assert_eq!((again.id(), again.attempt()), (JobId(1), 2));
     again.done();
-    let mut all = outcomes(&queue).await;
-    while all.len() < 2 {
-        all.extend(outcomes(&queue).await);
-    }
-    assert_eq!(all, [(1, JobOutcome::Lost), (1, JobOutcome::Done)]);
+    assert_eq!(outcomes(&queue).await, [(1, JobOutcome::Done)]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn one_that_no_worker_can_read_goes_back() {
     let Cluster { a: home, b: other, .. } = Cluster::start().await;
-    let queue = home.queue_sender("jobs").unwrap();
+    let queue = lender(&home, "jobs");
     let mut worker = other.worker::<(String, String)>("jobs").await.unwrap();
     tokio::spawn(async move { worker.recv().await });
     assert!(soon("room", queue.has_room()).await);
-    queue.send(job(1, 10));
+    send(&queue, job(1, &10u64));
     let mut all = Vec::new();
     timeout(60 * SECOND, queue.outcomes(&mut all)).await.unwrap();
     assert_eq!(all, [(JobId(1), JobOutcome::Unreadable)]);
@@ -124,16 +127,16 @@ async fn those_of_two_versions_reach_a_worker_in_any_order() {
         copies: u64,
     }
     let Cluster { a: home, b: other, .. } = Cluster::start().await;
-    let queue = home.queue_sender("jobs").unwrap();
+    let queue = lender(&home, "jobs");
     let mut worker = other.worker::<Mail>("jobs").await.unwrap();
     for (id, is_old) in [true, true, false, false, true, false].into_iter().enumerate() {
         let (to, copies) = (format!("ann{id}"), id as u64);
-        let message = match is_old {
-            true => StoredMessage::new(&Before { copies, to: to.clone() }),
-            false => StoredMessage::new(&Mail { to: to.clone(), copies }),
+        let job = match is_old {
+            true => job(id as u128, &Before { copies, to: to.clone() }),
+            false => job(id as u128, &Mail { to: to.clone(), copies }),
         };
         assert!(soon("room", queue.has_room()).await);
-        queue.send(QueuedJob { message: message.unwrap(), ..job(id as u128, 0) });
+        send(&queue, job);
         let got = soon("a job", worker.recv()).await.unwrap().unwrap();
         assert_eq!(*got, Mail { to, copies });
         got.done();
@@ -144,17 +147,19 @@ async fn those_of_two_versions_reach_a_worker_in_any_order() {
 #[tokio::test(start_paused = true)]
 async fn a_later_process_finds_out_what_has_become_of_them() {
     let Cluster { network, list, a: home, b: first, c: second } = Cluster::start().await;
-    let queue = home.queue_sender("jobs").unwrap();
+    let queue = lender(&home, "jobs");
     let mut worker = first.worker::<u64>("jobs").at_once(8).await.unwrap();
     let _other = second.worker::<u64>("jobs").at_once(8).await.unwrap();
     assert!(soon("room", queue.has_room()).await);
     // As many as both workers have slots for.
-    (1..=16).for_each(|id| queue.send(job(id, 0)));
+    for id in 1..=16 {
+        send(&queue, job(id, &0u64));
+    }
     let mut begun = Vec::new();
     for _ in 0..4 {
         begun.push(next(&mut worker).await);
     }
-    let ids: Vec<JobId> = begun.iter().map(|job| job.id()).collect();
+    let ids: Vec<u128> = begun.iter().map(|job| job.id().0).collect();
     let mut begun = begun.into_iter();
     begun.next().unwrap().done();
     begun.next().unwrap().fail("no paper");
@@ -163,102 +168,51 @@ async fn a_later_process_finds_out_what_has_become_of_them() {
     drop(queue);
     remove(&list, &home);
     let home = node_with(&network, &list, "d:1", |_| {}).await;
-    let asked: Vec<JobId> = (1..=17).map(JobId).collect();
-    let (mut found, have_all) = home.find_jobs(&asked).await;
-    assert!(have_all);
-    found.sort_by_key(|(job, _)| *job);
-    let state = |id: &JobId| found.iter().find(|(job, _)| job == id).map(|(_, state)| state);
+    let asked: Vec<u128> = (1..=17).collect();
+    let mut found = find(&home, &first, &asked, 1).await.unwrap();
+    found.extend(find(&home, &second, &asked, 1).await.unwrap());
+    let state = |id: &u128| found.iter().find(|(job, _)| job == id).map(|(_, state)| state);
     assert_eq!(state(&ids[0]), Some(&JobState::Over(JobOutcome::Done)));
     let failed = JobOutcome::Failed { reason: "no paper".into(), retry_in: None };
     assert_eq!(state(&ids[1]), Some(&JobState::Over(failed)));
     assert_eq!(state(&ids[2]), Some(&JobState::Over(JobOutcome::Done)));
     assert_eq!(state(&ids[3]), Some(&JobState::InHand));
     assert_eq!(found.len(), 16, "those that have not begun are at workers, too: {found:?}");
-    assert_eq!(state(&JobId(17)), None);
+    assert_eq!(state(&17), None);
     // One that does not answer may have any job.
     network.partition(home.addr(), second.addr());
-    assert!(!home.find_jobs(&asked).await.1);
+    find(&home, &second, &asked, 1).await.unwrap_err();
 }
 
-/// Otherwise a restarted queue would drop a job that has never run.
+/// Otherwise a new leader would drop a job that has never run.
 #[tokio::test(start_paused = true)]
 async fn a_done_job_is_not_taken_for_another_one_with_its_id() {
     let Cluster { a: home, b: other, c: asking, .. } = Cluster::start().await;
-    let queue = QueueHost(&home).lender("mails").unwrap();
+    let queue = lender(&home, "mails");
     let mut worker = other.worker::<u64>("mails").at_once(2).await.unwrap();
     assert!(soon("room", queue.has_room()).await);
-    let _lent = [7, 8].map(|id| queue.lend(job(id, 0), Some(1), None));
+    let _lent = [7, 8].map(|id| send(&queue, job(id, &0u64)));
     assert!(next(&mut worker).await.done().await);
     let _in_hand = next(&mut worker).await;
-    let find = async |queue: &str, stamp| {
-        let (queue, mut found) = (crate::Namespace::new(queue).unwrap(), Vec::new());
-        let (mut processes, jobs) = (asking.processes(), [7, 8].map(|id| (JobId(id), stamp)));
-        let on_found = |_, state| found.push(state);
-        assert!(
-            QueueHost(&asking)
-                .find_jobs(&mut processes, Some(&queue), &jobs, on_found)
-                .await
-        );
-        found
-    };
-    let both = [JobState::Over(JobOutcome::Done), JobState::InHand];
-    assert_eq!(find("mails", Some(1)).await, both);
-    assert_eq!(find("mails", None).await, both);
-    assert_eq!(find("thumbs", Some(1)).await, [], "another queue");
-    assert_eq!(find("mails", Some(2)).await, [], "later jobs");
-}
 
-/// A lane that is given up looks like the missing service of release 0.3, whose nodes compare only the ids.
-#[tokio::test(start_paused = true)]
-async fn a_long_partition_does_not_make_a_done_job_count_for_another_one() {
-    for healed_after in 28..38 {
-        let Cluster { network, a: home, b: other, c: asking, .. } = Cluster::start().await;
-        let queue = QueueHost(&home).lender("mails").unwrap();
-        let mut worker = other.worker::<u64>("mails").await.unwrap();
-        assert!(soon("room", queue.has_room()).await);
-        let _lent = queue.lend(job(7, 0), Some(1), None);
-        assert!(next(&mut worker).await.done().await);
-        // Both, because either could relay.
-        [&home, &other]
-            .iter()
-            .for_each(|node| network.partition(asking.addr(), node.addr()));
-        let heal = async {
-            sleep(healed_after * SECOND).await;
-            network.heal_all();
-        };
-        let find = async {
-            let (name, jobs) = (crate::Namespace::new("mails").unwrap(), [(JobId(7), Some(2))]);
-            let mut processes = asking.processes();
-            let on_found = |_, state| panic!("{state:?}, if healed after {healed_after} s");
-            while !QueueHost(&asking).find_jobs(&mut processes, Some(&name), &jobs, on_found).await
-            {
-                sleep(SECOND / 10).await;
-            }
-        };
-        tokio::join!(heal, find);
-    }
+    let both = [(7, JobState::Over(JobOutcome::Done)), (8, JobState::InHand)];
+    assert_eq!(find(&asking, &other, &[7, 8], 1).await.unwrap(), both);
+    assert_eq!(find(&asking, &other, &[7, 8], 2).await.unwrap(), [], "later jobs");
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_long_partition_does_not_prove_that_a_worker_lacks_a_job() {
     let Cluster { network, a: home, b: other, c: asking, .. } = Cluster::start().await;
-    let queue = QueueHost(&home).lender("mails").unwrap();
+    let queue = lender(&home, "mails");
     let mut worker = other.worker::<u64>("mails").await.unwrap();
     assert!(soon("room", queue.has_room()).await);
-    let _lent = queue.lend(job(7, 0), Some(1), None);
+    let _lent = send(&queue, job(7, &0u64));
     let _running = next(&mut worker).await;
     [&home, &other]
         .iter()
         .for_each(|node| network.partition(asking.addr(), node.addr()));
 
-    let mut processes = asking.processes();
-    processes.retain(|node, _| *node == other.id());
-    let ask_all_the_time = async {
-        while !QueueHost(&asking)
-            .find_jobs(&mut processes, None, &[(JobId(7), None)], |_, _| {})
-            .await
-        {}
-    };
+    let ask_all_the_time = async { while find(&asking, &other, &[7], 1).await.is_err() {} };
     let answered = timeout(100 * SECOND, ask_all_the_time).await;
     assert!(answered.is_err(), "the job counts as missing");
 }
@@ -266,16 +220,18 @@ async fn a_long_partition_does_not_prove_that_a_worker_lacks_a_job() {
 #[tokio::test(start_paused = true)]
 async fn a_lender_gets_back_what_a_worker_has_lost_and_hears_of_a_late_done() {
     let Cluster { network, a: home, b: first, c: second, .. } = Cluster::start().await;
-    let queue = QueueHost(&home).lender("jobs").unwrap();
+    let queue = lender(&home, "jobs");
     let mut cut_off = first.worker::<u64>("jobs").await.unwrap();
     assert!(soon("room", queue.has_room()).await);
-    let lent = queue.lend(job(1, 10), None, None);
+    let lent = send(&queue, job(1, &10u64));
     let begun = next(&mut cut_off).await;
     let mut other = second.worker::<u64>("jobs").await.unwrap();
     network.partition(home.addr(), first.addr());
     assert!(timeout(60 * SECOND, other.recv()).await.is_err(), "only the queue sends it again");
     assert_eq!(outcomes(&queue).await, [(1, JobOutcome::Lost)]);
-    let _lent = queue.lend(QueuedJob { attempts: 1, ..job(1, 10) }, None, Some(lent));
+    let retry = EncodedJob { attempts: 1, ..job(1, &10u64) };
+    let loan = loan_of(&retry, 1);
+    let _lent = queue.lend_fenced(retry, loan, Some(lent));
     let again = next(&mut other).await;
     network.heal(home.addr(), first.addr());
     assert!(begun.done().await);
@@ -287,32 +243,32 @@ async fn a_lender_gets_back_what_a_worker_has_lost_and_hears_of_a_late_done() {
 #[tokio::test(start_paused = true)]
 async fn a_shutdown_leaves_them_to_their_workers() {
     let Cluster { a: home, b: other, c: third, .. } = Cluster::start().await;
-    let queue = home.queue_sender("jobs").unwrap();
+    let queue = lender(&home, "jobs");
     let mut worker = other.worker::<u64>("jobs").await.unwrap();
     assert!(soon("room", queue.has_room()).await);
-    queue.send(job(1, 10));
+    send(&queue, job(1, &10u64));
     let begun = next(&mut worker).await;
     let before = tokio::time::Instant::now();
     home.shutdown().await.unwrap();
     assert!(before.elapsed() < 2 * SECOND, "{:?}", before.elapsed());
     assert!(!queue.has_room().await);
-    assert_eq!(third.find_jobs(&[JobId(1)]).await, (vec![(JobId(1), JobState::InHand)], true));
+    assert_eq!(find(&third, &other, &[1], 1).await.unwrap(), [(1, JobState::InHand)]);
     begun.done();
     let done = JobState::Over(JobOutcome::Done);
-    assert_eq!(third.find_jobs(&[JobId(1)]).await, (vec![(JobId(1), done)], true));
+    assert_eq!(find(&third, &other, &[1], 1).await.unwrap(), [(1, done)]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_shutdown_does_not_take_back_a_running_job_that_another_worker_could_not_read() {
     let Cluster { a: home, b: other, .. } = Cluster::start().await;
-    let queue = QueueHost(&home).lender("jobs").unwrap();
+    let queue = lender(&home, "jobs");
     let mut unable = home.worker::<String>("jobs").await.unwrap();
     let mut worker = other.worker::<u64>("jobs").await.unwrap();
     tokio::spawn(async move { while let Ok(Some(_)) = unable.recv().await {} });
     let mut begun = Vec::new();
     while begun.is_empty() {
         assert!(soon("room", queue.has_room()).await);
-        let _lent = queue.lend(job(1, 10), None, None);
+        let _lent = send(&queue, job(1, &10u64));
         tokio::select! {
             biased;
             job = worker.recv() => begun.extend(job.unwrap()),
@@ -375,7 +331,7 @@ async fn a_caller_that_falls_silent_holds_up_no_other_caller_of_a_service() {
 async fn a_slot_that_a_queue_no_longer_needs_goes_to_a_keyed_job_of_the_same_process() {
     let Cluster { a: node, .. } = Cluster::start().await;
     let mut worker = node.worker::<u64>("jobs").await.unwrap();
-    let queue = QueueHost(&node).lender("jobs").unwrap();
+    let queue = lender(&node, "jobs");
     let slot = soon("a slot", queue.keep_place()).await;
     let sender = node.sender::<u64>("jobs").keyed(|number| *number).await.unwrap();
     sender.send(7).await.unwrap();

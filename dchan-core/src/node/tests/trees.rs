@@ -15,7 +15,7 @@ use self::{
     tampering::Tampering,
 };
 use super::{cluster::kill, *};
-use crate::{Faults, Headers, wire::Features};
+use crate::{Faults, Headers};
 
 const PAUSE: Duration = Duration::from_secs(2);
 /// With messages of 4 KiB, about 270 kB/s. Direct copies to 16 nodes would reach 78 kB/s.
@@ -190,47 +190,6 @@ async fn a_node_that_must_not_relay_is_a_leaf() {
     let (_, copies) = fleet.measure(1, 2_000_000).await;
     assert!(copies < 2.5, "{copies} copies");
     assert!(fleet.nodes.iter().skip(1).step_by(2).all(|node| relayed(node) == 0));
-}
-
-#[tokio::test(start_paused = true)]
-async fn nodes_of_earlier_versions_get_direct_copies() {
-    let mut fleet = Fleet::start(8, |_| {}).await;
-    for lacks in [Features::TREE, Features::TREE | Features::SCHEMAS | Features::NOTICES] {
-        let old = fleet.idle_node(|_| {}).await;
-        old.inner().shared.features.set(Features::OURS.without(lacks)).unwrap();
-        fleet.check(old.receiver("c").await.unwrap()).await;
-    }
-    let (_, copies) = fleet.measure(100, 16_384).await;
-    assert!((4.0..5.0).contains(&copies), "{copies} copies");
-    for old in &fleet.nodes[8..] {
-        assert!(fleet.origin.metrics().peers[&old.id()].sent.bytes > 100 * 16_384);
-        assert_eq!(old.metrics().peers.values().filter(|peer| peer.up).count(), 1);
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_broadcast_that_an_earlier_version_cannot_get_reaches_nobody() {
-    #[derive(Clone, Debug, Serialize, serde::Deserialize)]
-    struct Sparse {
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        note: Option<u8>,
-    }
-
-    let mut fleet = Fleet::start(0, |_| {}).await;
-    let mut receivers = Vec::new();
-    for is_old in [false, true, false] {
-        let node = fleet.idle_node(|_| {}).await;
-        if is_old {
-            let lacks = Features::TREE | Features::SCHEMAS | Features::NOTICES;
-            node.inner().shared.features.set(Features::OURS.without(lacks)).unwrap();
-        }
-        receivers.push(node.receiver::<Sparse>("s").await.unwrap());
-    }
-    let sender = fleet.origin.sender::<Sparse>("s").await.unwrap();
-    sender.router().wait_for_receivers(3).await;
-
-    assert!(sender.broadcast(Sparse { note: None }).await.is_err());
-    assert_eq!(sender.router().ledger().accepted, 0);
 }
 
 #[tokio::test(start_paused = true)]

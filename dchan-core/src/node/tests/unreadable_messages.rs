@@ -3,15 +3,13 @@
 use std::{fmt::Debug, time::Duration};
 
 use futures::StreamExt;
-use serde::{Deserialize, Serialize, Serializer, de::DeserializeOwned, ser::SerializeTuple};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-use crate::node::{
-    tests::jobs::soon,
-    tests::{node, two},
-};
+use super::lending::{lender, outcomes, send, stored_job};
 use crate::{
-    Ledger, MemoryNetwork, Node, ReceiptError, Receiver, RecvError, Sender, StaticMembership,
-    TryRecvError, wire::Features,
+    Ledger, Node, ReceiptError, Receiver, RecvError, Sender, StoredMessage, TryRecvError,
+    internal::JobOutcome,
+    node::tests::{jobs::soon, two},
 };
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -276,45 +274,25 @@ async fn a_panic_while_a_job_is_decoded_is_a_failed_attempt() {
     }
 }
 
-/// Is sent as these bytes, without a length.
-struct Raw(Vec<u8>);
-
-impl Serialize for Raw {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let mut tuple = serializer.serialize_tuple(self.0.len())?;
-        self.0.iter().try_for_each(|byte| tuple.serialize_element(byte))?;
-        tuple.end()
-    }
-}
-
-#[derive(Debug, Default, PartialEq, Deserialize)]
+#[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
 struct Chain {
     next: Option<Box<Chain>>,
     empty: Vec<()>,
 }
 
-/// As if the types were equal, so that only the value is at fault.
+/// No `Serialize` can write such values, so they come from a queue, with the schema of the worker's own type.
 #[tokio::test(start_paused = true)]
 async fn values_that_are_too_deep_or_claim_a_huge_length_are_left_out() {
-    let (network, list) = (MemoryNetwork::new(1), StaticMembership::new());
-    let (a, b) = (node(&network, &list, "a:1").await, node(&network, &list, "b:1").await);
-    let no_types = Features::WORK | Features::CALL_BACK;
-    b.inner().shared.features.set(no_types).expect("it has spoken to nobody yet");
-    let mut endless = vec![0];
-    endless.extend_from_slice(&[0xff; 9]);
-    endless.push(1);
-    let (good, too_deep) = (vec![0, 0], vec![1; 60_000]);
-    let messages = [&endless, &good, &too_deep, &endless, &good, &too_deep];
-    let send_all = async |channel: &str| {
-        let sender = a.sender::<Raw>(channel).await.unwrap();
-        for message in messages {
-            soon("send", sender.send(Raw(message.clone()))).await.unwrap();
-        }
-        assert_eq!(soon("flush", sender.flush()).await.unwrap_err().dropped, 4);
-    };
+    let (_network, a, b) = two().await;
+    let sample = Chain { next: Some(Box::default()), empty: vec![()] };
+    let schema = StoredMessage::new(&sample).unwrap().schema;
+    let endless = [&[0][..], &[0xff; 9], &[1]].concat();
+    let good = vec![0, 0];
+    let too_deep = vec![1; 60_000];
+
+    let queue = lender(&a, "jobs");
     let mut worker = b.worker::<Chain>("jobs").await.unwrap();
-    let mut receiver = b.receiver::<Chain>("chains").skip_unreadable().await.unwrap();
-    let (mut done, mut got) = (Vec::new(), Vec::new());
+    let mut done = Vec::new();
     let working = async {
         while let Some(job) = worker.recv().await? {
             let (chain, job) = job.take_message();
@@ -323,8 +301,19 @@ async fn values_that_are_too_deep_or_claim_a_huge_length_are_left_out() {
         }
         Ok::<_, RecvError>(())
     };
-    during(working, send_all("jobs")).await;
-    during(receive_all(&mut receiver, "recv", &mut got), send_all("chains")).await;
-    let expected = [Chain::default(), Chain::default()];
-    assert_eq!((&done[..], &got[..]), (&expected[..], &expected[..]));
+    let lending = async {
+        for value in [&endless, &good, &too_deep, &endless, &good, &too_deep] {
+            let message = StoredMessage { schema: schema.clone(), value: value.clone().into() };
+            assert!(soon("room", queue.has_room()).await);
+            send(&queue, stored_job(1, &message));
+            let expected = if *value == good {
+                JobOutcome::Done
+            } else {
+                JobOutcome::Unreadable
+            };
+            assert_eq!(outcomes(&queue).await, [(1, expected)]);
+        }
+    };
+    during(working, lending).await;
+    assert_eq!(done, [Chain::default(), Chain::default()]);
 }

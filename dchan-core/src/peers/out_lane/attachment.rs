@@ -14,7 +14,7 @@ use crate::{
     lane::Epoch,
     link::{Backpressure, Outbox, ReadyLane},
     peers::shared::ViewSync,
-    wire::{Features, LaneFrame, Notice},
+    wire::{LaneFrame, Notice},
 };
 
 /// An outgoing lane's state with respect to its current connection. The lane's lock guards it.
@@ -95,26 +95,21 @@ impl Attachment {
     }
 
     /// The frame that must precede the next messages of the lane, so that the peer waits for a version of the membership
-    /// view. A peer that has the version needs it too, to pass it on. `None` if the peer was told of it, or does not
-    /// understand notices.
+    /// view. A peer that has the version needs it too, to pass it on. `None` if the peer was told of it.
     #[inline]
     pub(super) fn take_view_notice(&mut self, lane: LaneId, views: &ViewSync) -> Option<Frame> {
         let version = views.announcement(self.told_view)?;
         self.told_view = version;
-
-        let outbox = self.outbox.upgrade()?;
-        notice_frame(&outbox, lane, Notice::View(version))
+        notice_frame(lane, Notice::View(version))
     }
 
-    /// The frame that must precede the `Fin` of a lane whose receiver has left the view. `None` if the peer has got it,
-    /// or does not understand notices.
+    /// The frame that must precede the `Fin` of a lane whose receiver has left the view. `None` if the peer has got it.
     pub(super) fn take_unlisted_notice(&mut self, lane: LaneId) -> Option<Frame> {
         if self.told_unlisted {
             return None;
         }
 
-        let outbox = self.outbox.upgrade()?;
-        let frame = notice_frame(&outbox, lane, Notice::Unlisted)?;
+        let frame = notice_frame(lane, Notice::Unlisted)?;
         self.told_unlisted = true;
         Some(frame)
     }
@@ -128,15 +123,9 @@ impl Attachment {
     ) {
         let StreamPart { stream, first, next, .. } = part;
         let is_first_time = std::mem::replace(&mut self.told_next, next) == 0;
-        let Some(outbox) = self.outbox.upgrade() else {
-            return;
-        };
-
-        // Earlier releases count only from their first copy on.
-        let tells_first = is_first_time && outbox.features().has(Features::MANY_PEERS);
-        let numbers = [tells_first.then_some(first), (next > first).then_some(next)];
+        let numbers = [is_first_time.then_some(first), (next > first).then_some(next)];
         for next in numbers.into_iter().flatten() {
-            if let Some(frame) = notice_frame(&outbox, lane, Notice::Missed { stream, next }) {
+            if let Some(frame) = notice_frame(lane, Notice::Missed { stream, next }) {
                 batch.push(frame);
             }
         }
@@ -167,12 +156,8 @@ impl Attachment {
     }
 }
 
-/// Encodes a notice. `None` if the peer does not understand it.
-fn notice_frame(outbox: &Outbox, lane: LaneId, notice: Notice) -> Option<Frame> {
-    if !outbox.features().has(Features::NOTICES) {
-        return None;
-    }
-
+/// Encodes a notice.
+fn notice_frame(lane: LaneId, notice: Notice) -> Option<Frame> {
     let payload = LaneFrame::Notice(notice).encode_plain()?;
     Some(Frame::new(lane, payload))
 }

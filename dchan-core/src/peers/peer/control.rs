@@ -15,7 +15,7 @@ use crate::{
     Breach, Frame, LaneId, Version,
     lane::Epoch,
     link::{Endpoint, PeerHealth, ProtocolError},
-    wire::{Control, Features, Heartbeat},
+    wire::{Control, Heartbeat},
 };
 
 /// The maximum number of request frames between two heartbeats on a connection that still counts as idle. A node that
@@ -110,8 +110,8 @@ impl Peer {
         self.retire_incoming();
     }
 
-    /// Records the contents of a heartbeat. The features go to this node's workers, and the round-trip time and the
-    /// view version are published to the membership. Heartbeats of earlier connections are ignored.
+    /// Records the contents of a heartbeat. The round-trip time and the view version are published to the
+    /// membership. Heartbeats of earlier connections are ignored.
     pub(super) fn on_heartbeat(&self, epoch: Epoch, heartbeat: &Heartbeat) {
         let now = self.shared.now_micros();
         let round_trip = heartbeat.round_trip(now);
@@ -129,33 +129,18 @@ impl Peer {
         }
         drop(state);
 
-        if let Some(outbox) = self.outbox_of(epoch) {
-            if let Some(round_trip) = round_trip {
+        if let Some(round_trip) = round_trip {
+            if let Some(outbox) = self.outbox_of(epoch) {
                 outbox.on_heartbeat(round_trip);
             }
-
-            // The features of the first heartbeat hold for the whole connection. `IDLE` is only a status.
-            let is_first = outbox.on_features(heartbeat.features().without(Features::IDLE));
-            if is_first {
-                debug!(peer = %self.id, features = ?outbox.features(), "the peer announced its features");
-                self.on_features(epoch);
-            }
-        }
-
-        if let Some(round_trip) = round_trip {
             self.counters.round_trips.lock().record(round_trip);
         }
         self.publish();
     }
 
-    /// The version for a [`Control::View`] in the connection `epoch`. `None` if the peer was told of it, or does not
-    /// understand that message.
+    /// The version for a [`Control::View`] in the connection `epoch`. `None` if the peer was told of it.
     fn take_view_announcement(&self, epoch: Epoch) -> Option<Version> {
         let outbox = self.outbox_of(epoch)?;
-        if !outbox.features().has(Features::MANY_PEERS) {
-            return None;
-        }
-
         let version = self.shared.view_sync.announcement(outbox.told_view())?;
         outbox.on_view_told(version);
         Some(version)
@@ -272,12 +257,7 @@ impl Endpoint for Arc<Peer> {
         let echo = state.heartbeats.echo(now);
         drop(state);
 
-        // Only tests set other features, to play an older node. Releases without schemas do not know `IDLE` either.
-        let mut features = self.shared.own_features();
-        if is_idle && features.has(Features::SCHEMAS) {
-            features = features | Features::IDLE;
-        }
-        Heartbeat::new(now, features, echo, self.shared.view.borrow().version)
+        Heartbeat { sent: now, echo, version: self.shared.view.borrow().version, is_idle }
     }
 
     fn credit(&self, epoch: Epoch, lanes: &[LaneId], controls: &mut VecDeque<Control>) {

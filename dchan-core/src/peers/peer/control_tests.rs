@@ -1,4 +1,4 @@
-//! What a node learns from the heartbeats of newer, older and changing peers.
+//! What a node learns from the heartbeats of its peers.
 
 use std::{sync::Weak, time::Duration};
 
@@ -79,8 +79,8 @@ impl Pair {
         Raw { connection, first: first.unwrap() }
     }
 
-    fn settles_by_number(&self) -> bool {
-        self.peer.settles_by_number(self.peer.epoch()) == Some(true)
+    fn has_heard_heartbeat(&self) -> bool {
+        self.peer.state.lock().heartbeats.last_arrival().is_some()
     }
 }
 
@@ -93,54 +93,41 @@ async fn say(connection: &mut Connection, control: &Control) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_heartbeat_opens_a_connection_and_tells_what_the_peer_can_do() {
+async fn a_heartbeat_opens_a_connection_and_its_echo_measures_the_round_trip() {
     for dials in [true, false] {
         let mut pair = Pair::start().await;
         let mut raw = pair.connect(dials).await;
         let Control::Heartbeat(first) = raw.first else {
             panic!("{:?} before a heartbeat", raw.first)
         };
-        assert_eq!(first.features(), Features::OURS);
-        assert!(!pair.settles_by_number(), "it has not said anything");
-        // The peer has features that this node does not know, and echoes the number as it is.
+        assert!(!pair.has_heard_heartbeat());
+
         let held = Duration::from_millis(30);
         advance(held).await;
-        let newer = Features::WORK | Features::from_bits(0x8000);
-        let echo = Some((first.sent | 0xffff << 48, held.as_micros() as u64));
-        let heartbeat = Heartbeat::new(1 << 40, newer, echo, first.version);
+        let echo = Some((first.sent, held.as_micros() as u64));
+        let heartbeat = Heartbeat { sent: 1 << 40, echo, ..first };
         say(&mut raw.connection, &Control::Heartbeat(heartbeat)).await;
-        WAIT.until("the peer is known", || pair.settles_by_number()).await;
+        WAIT.until("the peer is known", || pair.has_heard_heartbeat()).await;
         let round_trip = pair.node.links().borrow()[&pair.peer.id].round_trip.unwrap();
         assert!(round_trip < Duration::from_millis(20), "{round_trip:?}");
-        // Only the first heartbeat of a connection sets the features.
-        let heartbeat = Heartbeat::new(2 << 40, Features::default(), None, first.version);
-        pair.peer.on_heartbeat(pair.peer.epoch(), &heartbeat);
-        assert!(pair.settles_by_number());
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_peer_that_comes_back_older_has_only_what_it_says_then() {
+async fn a_heartbeat_counts_only_in_its_own_connection() {
     let mut pair = Pair::start().await;
-    let newer = Heartbeat::new(7, Features::WORK, None, Default::default());
-    let mut raw = pair.connect(true).await;
-    say(&mut raw.connection, &Control::Heartbeat(newer)).await;
-    WAIT.until("the peer is known", || pair.settles_by_number()).await;
-    let before = pair.peer.epoch();
-    // Old nodes send only their time.
-    let mut old = pair.connect(true).await;
-    assert!(!pair.settles_by_number());
-    // A late heartbeat of the old connection.
-    pair.peer.on_heartbeat(before, &newer);
-    let heartbeat = Heartbeat { sent: 5_000_000, echo: None, version: Default::default() };
-    say(&mut old.connection, &Control::Heartbeat(heartbeat)).await;
-    let told = || pair.peer.outbox().is_some_and(|outbox| !outbox.on_features(Features::WORK));
-    WAIT.until("its heartbeat has come", || {
-        pair.peer.state.lock().heartbeats.last_arrival().is_some()
-    })
-    .await;
-    assert!(told(), "it has said what it can do");
-    assert!(!pair.settles_by_number());
+    let heartbeat = Heartbeat { sent: 7, echo: None, version: Default::default(), is_idle: false };
+    let mut first = pair.connect(true).await;
+    say(&mut first.connection, &Control::Heartbeat(heartbeat)).await;
+    WAIT.until("its heartbeat has come", || pair.has_heard_heartbeat()).await;
+    let first_epoch = pair.peer.epoch();
+
+    let mut second = pair.connect(true).await;
+    pair.peer.on_heartbeat(first_epoch, &heartbeat);
+    assert!(!pair.has_heard_heartbeat());
+
+    say(&mut second.connection, &Control::Heartbeat(heartbeat)).await;
+    WAIT.until("its heartbeat has come", || pair.has_heard_heartbeat()).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -161,27 +148,22 @@ async fn both_ends_know_each_other_before_the_second_heartbeat() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_in_earlier_releases_may_credit_overtake_older_credit() {
-    for (features, is_ignored) in [(Features::WORK, true), (Features::OURS, false)] {
-        let mut pair = Pair::start().await;
-        let mut raw = pair.connect(true).await;
-        let heartbeat = Heartbeat::new(7, features, None, Default::default());
-        say(&mut raw.connection, &Control::Heartbeat(heartbeat)).await;
-        WAIT.until("the peer is known", || pair.settles_by_number()).await;
-        let (lane, epoch) = (&pair.lane, pair.peer.epoch());
-        lane.update(|out| out.lane.request_credit());
-        WAIT.until("the lane is announced", || lane.read(|out| out.lane.was_announced()))
-            .await;
-        let credit = |limit_messages| Credit {
-            lane: lane.id,
-            settled: 0,
-            limit_messages,
-            limit_bytes: 1000,
-            skipped: Default::default(),
-        };
-        let resumed = Resumed { largest: 1000, next_frame: 0, credit: credit(9) };
-        lane.update(|out| out.lane.on_resumed(epoch, &resumed)).unwrap();
-        assert_eq!(pair.peer.on_credit(epoch, &credit(8)).is_ok(), is_ignored);
-        assert_eq!(pair.peer.out_lane(lane.id).is_some(), is_ignored);
-    }
+async fn credit_that_goes_backwards_ends_its_lane() {
+    let mut pair = Pair::start().await;
+    let _raw = pair.connect(true).await;
+    let (lane, epoch) = (&pair.lane, pair.peer.epoch());
+    lane.update(|out| out.lane.request_credit());
+    WAIT.until("the lane is announced", || lane.read(|out| out.lane.was_announced()))
+        .await;
+    let credit = |limit_messages| Credit {
+        lane: lane.id,
+        settled: 0,
+        limit_messages,
+        limit_bytes: 1000,
+        skipped: Default::default(),
+    };
+    let resumed = Resumed { largest: 1000, next_frame: 0, credit: credit(9) };
+    lane.update(|out| out.lane.on_resumed(epoch, &resumed)).unwrap();
+    assert!(pair.peer.on_credit(epoch, &credit(8)).is_err());
+    assert!(pair.peer.out_lane(lane.id).is_none());
 }

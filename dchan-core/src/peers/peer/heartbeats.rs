@@ -2,10 +2,7 @@
 
 use std::time::Duration;
 
-use crate::{
-    Version,
-    wire::{Features, Heartbeat},
-};
+use crate::{Version, wire::Heartbeat};
 
 /// The contents of the last heartbeat in each direction. Each connection begins with the default.
 ///
@@ -17,7 +14,7 @@ pub(super) struct Heartbeats {
     /// The last round trip that a heartbeat has completed.
     round_trip: Option<Duration>,
     last_received: Option<Received>,
-    /// The last heartbeat from the peer marked the connection as [idle](Features::IDLE).
+    /// The last heartbeat from the peer marked the connection as [idle](Heartbeat::is_idle).
     received_idle: bool,
     /// This node found the connection idle when it created its last heartbeat.
     sent_idle: bool,
@@ -37,7 +34,7 @@ impl Heartbeats {
     pub(super) fn on_received(&mut self, heartbeat: &Heartbeat, now: u64) {
         self.version = heartbeat.version;
         self.last_received = Some(Received { sent: heartbeat.sent, arrived: now });
-        self.received_idle = heartbeat.features().has(Features::IDLE);
+        self.received_idle = heartbeat.is_idle;
         if let Some(round_trip) = heartbeat.round_trip(now) {
             self.round_trip = Some(round_trip);
         }

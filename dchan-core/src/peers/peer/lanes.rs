@@ -15,10 +15,7 @@ use crate::{
     lane::{Epoch, LaneFault, Outbound},
     link::ProtocolError,
     peers::{LaneOwner, OutLane},
-    wire::{
-        Closed, Control, Credit, Features, LaneFrame, ReceiverKind, Report, ReportAck, Resumed,
-        Skipped,
-    },
+    wire::{Closed, Control, Credit, LaneFrame, ReceiverKind, Report, ReportAck, Resumed},
 };
 
 impl Peer {
@@ -32,12 +29,6 @@ impl Peer {
     ) -> Arc<OutLane> {
         let mut outbound = Outbound::new(self.shared.next_lane(), namespace.clone(), receiver);
         outbound.set_sender(self.shared.me.boot);
-        if receiver.says_may_miss() || namespace.tapped().is_some() {
-            // The lane accepts copies before the first answer. Each node with such receivers has these three features.
-            outbound.announce_types(true);
-            outbound.announce_schemas(true);
-            outbound.send_headers(true);
-        }
         let lane = OutLane::new(outbound, self, owner);
 
         // Under the lock, the lane is either attached here, or found by whoever establishes the next connection.
@@ -113,45 +104,12 @@ impl Peer {
 
     /// Handles `Resumed`, the answer to a lane's `Attach` in this connection (protocol rule 10).
     pub(super) fn on_resumed(&self, epoch: Epoch, resumed: &Resumed) -> Result<(), ProtocolError> {
-        // A peer that has features has announced them by now, as its first heartbeat precedes all other messages.
-        let features = self.outbox_of(epoch).and_then(|outbox| outbox.heard_features());
-
-        self.update_out_lane(resumed.credit.lane, |lane| {
-            if let Some(features) = features {
-                lane.announce_types(features.has(Features::TYPES));
-                lane.announce_schemas(features.has(Features::TYPES | Features::SCHEMAS));
-                lane.send_headers(features.has(Features::HEADERS));
-                let both = [features, self.shared.own_features()];
-                lane.keep_least_credit(both.iter().all(|node| node.has(Features::MANY_PEERS)));
-                if !features.has(Features::KINDS) {
-                    // Such a peer sends no `Kind`, for which broadcasts and messages with keys would wait.
-                    lane.set_kind(ReceiverKind::Plain);
-                }
-            }
-            lane.on_resumed(epoch, resumed)
-        })
+        self.update_out_lane(resumed.credit.lane, |lane| lane.on_resumed(epoch, resumed))
     }
 
     /// Applies the credit and the acknowledgements of a lane's receiver.
-    ///
-    /// In releases 0.2 and 0.3, credit can overtake older credit. That is ignored, unless it names undecodable
-    /// messages: aborting the lane would run its jobs twice.
     pub(super) fn on_credit(&self, epoch: Epoch, credit: &Credit) -> Result<(), ProtocolError> {
-        self.update_out_lane(credit.lane, |lane| {
-            let applied = lane.on_credit(epoch, credit);
-            let is_overtaken = matches!(applied, Err(LaneFault::Backwards { .. }))
-                && self.may_reorder_credit(epoch);
-            if is_overtaken && credit.skipped == Skipped::default() {
-                return Ok(());
-            }
-            applied
-        })
-    }
-
-    /// Whether the peer runs release 0.2 or 0.3, as its features in the connection `epoch` show.
-    fn may_reorder_credit(&self, epoch: Epoch) -> bool {
-        let features = self.features_in(epoch);
-        features.has(Features::WORK) && !features.has(Features::NOTICES)
+        self.update_out_lane(credit.lane, |lane| lane.on_credit(epoch, credit))
     }
 
     /// Returns unused credit of a lane to the peer, which has asked for it. Keeps what senders have reserved and, if

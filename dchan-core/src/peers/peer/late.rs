@@ -16,8 +16,7 @@ use super::{Peer, PeerState};
 use crate::{
     LaneId,
     lane::Epoch,
-    peers::in_lanes::InLanes,
-    wire::{Control, Counted, Features, LateDone},
+    wire::{Control, Counted, LateDone},
 };
 
 /// How long a peer that is silent and not in the membership view is kept for late jobs.
@@ -115,11 +114,6 @@ impl LateOutcomes {
     fn take(&mut self, lane: LaneId, job: u64) -> bool {
         self.0.remove(&(lane, job)) == Some(Verdict::Counts)
     }
-
-    /// Forgets all jobs, as the sending node cannot count them.
-    fn clear(&mut self) {
-        self.0.clear();
-    }
 }
 
 impl Peer {
@@ -186,18 +180,14 @@ impl Peer {
     }
 
     /// Keeps finished jobs of a lane, and reports them in this connection and in later ones until the peer has
-    /// answered. Does nothing if the process that opened the lane is gone, or does not understand such reports.
+    /// answered. Does nothing if the process that opened the lane is gone.
     /// `epoch`: the last connection of the lane.
     pub(in crate::peers) fn keep_late(&self, epoch: Epoch, lane: LaneId, jobs: &RangeSet<u64>) {
-        let features = self.outbox().and_then(|outbox| outbox.heard_features());
-        // While the features are unknown, the jobs are kept, and `repeat_all_late` decides.
-        let can_count = features.is_none_or(|features| features.has(Features::LATE_OUTCOMES));
-
         let mut incoming = self.incoming.lock();
-        if can_count && incoming.is_current(epoch) {
+        if incoming.is_current(epoch) {
             let reports = incoming.late.add(lane, jobs);
             // Sent under the lock, so that the peer's next process gets no message about these lanes.
-            self.report_late(&incoming, reports);
+            self.report_late(reports);
         }
     }
 
@@ -206,7 +196,7 @@ impl Peer {
     pub(in crate::peers) fn repeat_late(&self, epoch: Epoch, lane: LaneId) {
         let incoming = self.incoming.lock();
         if incoming.is_current(epoch) {
-            self.report_late(&incoming, incoming.late.unanswered(lane));
+            self.report_late(incoming.late.unanswered(lane));
         }
     }
 
@@ -215,37 +205,14 @@ impl Peer {
     pub(super) fn late_jobs_and_ends(&self) -> Vec<Control> {
         let incoming = self.incoming.lock();
         let mut controls = Vec::new();
-        if incoming.understands_late {
-            controls.extend(incoming.late.all_unanswered().into_iter().map(Control::LateDone));
-        }
+        controls.extend(incoming.late.all_unanswered().into_iter().map(Control::LateDone));
         controls.extend(incoming.tombstones().into_iter().map(Control::Closed));
         controls
     }
 
-    /// Reports all late jobs in the connection `epoch`, in which the peer has just announced its features. If the peer
-    /// does not understand such reports, none of the jobs counts.
-    pub(in crate::peers) fn repeat_all_late(&self, epoch: Epoch) {
-        let mut incoming = self.incoming.lock();
-        if !incoming.is_current(epoch) {
-            return;
-        }
-
-        if self.features_in(epoch).has(Features::LATE_OUTCOMES) {
-            incoming.understands_late = true;
-            self.report_late(&incoming, incoming.late.all_unanswered());
-        } else {
-            incoming.late.clear();
-        }
-        drop(incoming);
-
-        self.late_answered.on_change();
-    }
-
-    /// Sends the reports if the peer has announced that it understands them.
-    fn report_late(&self, incoming: &InLanes, reports: Vec<LateDone>) {
-        if let Some(outbox) = self.outbox()
-            && incoming.understands_late
-        {
+    /// Sends the reports in the current connection, if there is one.
+    fn report_late(&self, reports: Vec<LateDone>) {
+        if let Some(outbox) = self.outbox() {
             for report in reports {
                 outbox.control(Control::LateDone(report));
             }

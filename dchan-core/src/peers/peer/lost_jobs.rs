@@ -20,7 +20,7 @@ use crate::{
     lane::{Epoch, Outbound, ReceiptCell, Returned},
     link::ProtocolError,
     peers::{LaneOwner, OutLane},
-    wire::{Control, Counted, Features, LateDone, Report},
+    wire::{Control, Counted, LateDone, Report},
 };
 
 /// The maximum number of lanes whose settled jobs are remembered.
@@ -220,12 +220,10 @@ impl Peer {
     }
 
     /// Tells the peer which jobs in a report do not count, as other workers had finished them before. Must precede the
-    /// confirmation of the report. A peer that does not understand this takes them as counted.
+    /// confirmation of the report.
     pub(super) fn send_done_elsewhere(&self, epoch: Epoch, lane: &OutLane, report: &Report) {
         let jobs = lane.read(|out| out.lane.done_elsewhere(report));
-        if self.features_in(epoch).has(Features::LATE_OUTCOMES) {
-            self.send_verdict(epoch, lane.id, &jobs, false);
-        }
+        self.send_verdict(epoch, lane.id, &jobs, false);
     }
 
     /// Tells the peer whether these jobs of a lane count, in as many messages as that takes.

@@ -13,7 +13,7 @@ pub(in crate::peers) struct Wants {
     pub(in crate::peers) relay_until: Option<Instant>,
     /// This node wants to know whether it reaches the peer directly, and dials it until this time.
     pub(super) route_until: Option<Instant>,
-    /// How many tasks need a connection: to get a stream of broadcasts from the peer, or to learn its features.
+    /// How many tasks need a connection: to get a stream of broadcasts from the peer, or to ask it about senders.
     pub(in crate::peers) guards: usize,
     verdict: Option<VerdictWait>,
 }

@@ -76,10 +76,6 @@ impl Unkeyed {
     pub(super) fn offer(&mut self, mut offer: impl FnMut(Waiting) -> Offered) -> Vec<Waiting> {
         let mut skipped = Vec::new();
         let mut unreadable = Vec::new();
-        // A message that was encoded for another lane may lack the description of its type, and can go only to a
-        // receiver that knows the type already. These are the types that a skipped message will describe once it is
-        // sent, so later messages of these types do not count as unreadable yet.
-        let mut soon_described = Vec::new();
         self.has_changed = false;
 
         while let Some(mut waiting) = self.queue.pop_front() {
@@ -90,32 +86,17 @@ impl Unkeyed {
                 waiting.avoids = None;
             }
 
-            let rust_type = waiting.message.content.rust_type();
             match offer(waiting) {
                 Offered::Removed => {}
                 // The lanes that this message excludes may have credit for the messages behind it.
-                Offered::NoCredit(waiting) if waiting.is_restricted() => {
-                    if waiting.message.content.describes_itself()
-                        && let Some(rust_type) = rust_type
-                        && !soon_described.contains(&rust_type)
-                    {
-                        soon_described.push(rust_type);
-                    }
-                    skipped.push(waiting);
-                }
+                Offered::NoCredit(waiting) if waiting.is_restricted() => skipped.push(waiting),
                 Offered::NoCredit(waiting) => {
                     // No lane has credit. The messages behind this one were not offered.
                     self.has_changed = true;
                     skipped.push(waiting);
                     break;
                 }
-                Offered::Unreadable(waiting) => {
-                    if rust_type.is_some_and(|rust_type| soon_described.contains(&rust_type)) {
-                        skipped.push(waiting);
-                    } else {
-                        unreadable.push(waiting);
-                    }
-                }
+                Offered::Unreadable(waiting) => unreadable.push(waiting),
             }
         }
 

@@ -153,13 +153,9 @@ impl Router {
 }
 
 impl SharedCopy {
-    /// Adds the broadcast to a lane. Returns `false` if the lane needs an encoding of its own, because its receiver has
-    /// an earlier version or it has no number left for the type.
+    /// Adds the broadcast to a lane. Returns `false` if the lane needs an encoding of its own, because it has no
+    /// number left for the type.
     pub(super) fn try_put(&self, out: &mut OutLaneState, value: &dyn Encodable) -> bool {
-        if !out.lane.can_share() {
-            return false;
-        }
-
         let sent_type = match self.shape {
             Some(_) => value.sent_type(),
             None => Outbound::described_type(),
@@ -167,8 +163,7 @@ impl SharedCopy {
         let is_new = !out.lane.is_of_last_type(sent_type);
         if is_new {
             if self.shape.is_none() {
-                // Described messages have no trace of their type to announce.
-                out.lane.begin_type(sent_type, Vec::new);
+                out.lane.begin_type(sent_type);
             } else if !try_begin_type(out, value) {
                 return false;
             }

@@ -10,7 +10,7 @@ use std::{collections::BTreeMap, slice};
 
 use crate::{
     ReceiverId,
-    lane::{Content, Destination, EncodeFault, Message},
+    lane::{Destination, EncodeFault, Message},
     peers::{Missing, OutLaneState},
     router::{
         LocalLane, Route, Router,
@@ -132,11 +132,11 @@ impl<'a> Placement<'a> {
         if usable.len() == 1 {
             // Without another receiver, the message may return to the one at which it has failed.
             waiting.avoids = None;
-        } else if self.router.choice.is_fenced()
+        } else if self.router.choice.is_for_queue()
             && let Some(position) = least_occupied(&usable)
             && position > 0
         {
-            // All jobs of a replicated queue pass through the backlog, so they are spread over the workers here.
+            // All jobs of a queue pass through the backlog, so they are spread over the workers here.
             usable.to_mut().swap(0, position);
         }
         self.offer(waiting, &usable, CreditRule::Covered)
@@ -146,12 +146,13 @@ impl<'a> Placement<'a> {
     /// up if a lane has found it too large or cannot encode it, is unreadable if no receiver could decode it even with
     /// credit, and otherwise lacks credit.
     fn offer(&mut self, mut waiting: Waiting, routes: &[Route], rule: CreditRule) -> Offered {
-        let must_check_type = may_be_unreadable(&waiting.message, routes);
+        let has_failed_to_decode =
+            matches!(waiting.message.meta.destination, Destination::Unreadable(_));
         let mut is_readable = false;
         let mut is_too_large = false;
 
         for route in routes {
-            if !route.can_read(&waiting.message, must_check_type) {
+            if !waiting.message.meta.destination.includes(route.receiver()) {
                 continue;
             }
             is_readable = true;
@@ -189,7 +190,7 @@ impl<'a> Placement<'a> {
         if is_too_large {
             // If the message waited for a receiver that takes larger ones, it would hold up all others.
             self.give_up(waiting)
-        } else if must_check_type && !is_readable {
+        } else if has_failed_to_decode && !is_readable {
             Offered::Unreadable(waiting)
         } else {
             Offered::NoCredit(waiting)
@@ -251,15 +252,6 @@ impl CreditRule {
     }
 }
 
-/// Whether there is a sign that no receiver can decode the message: one has failed to, or the message needs schemas and
-/// none of these lanes supports them.
-fn may_be_unreadable(message: &Message, routes: &[Route]) -> bool {
-    if matches!(message.meta.destination, Destination::Unreadable(_)) {
-        return true;
-    }
-    !routes.is_empty() && !routes.iter().any(|route| route.understands(&message.content))
-}
-
 /// Whether one of these lanes has credit that a message without a key may use.
 fn has_credit(backlog: &Backlog, routes: &[Route]) -> bool {
     routes.iter().any(|route| {
@@ -297,34 +289,5 @@ impl Route {
             Self::Local(_) => return None,
         };
         Some(busy as f64 / slots.max(1) as f64)
-    }
-
-    /// Whether the message may go to this receiver, as far as its destination and its encoding are concerned. With
-    /// `must_check_type`, the receiver must also be able to compare the message's type with its own, or it might decode
-    /// the bytes as something else (protocol rule 29).
-    fn can_read(&self, message: &Message, must_check_type: bool) -> bool {
-        message.meta.destination.includes(self.receiver())
-            && self.understands(&message.content)
-            && (!must_check_type || self.can_describe(&message.content))
-    }
-
-    /// Whether the receiver may understand the encoding. Older receivers do not support schemas.
-    fn understands(&self, content: &Content) -> bool {
-        match self {
-            Self::Remote(lane) if content.needs_schemas() => {
-                lane.read(|out| !out.lane.is_attached() || out.lane.takes_schemas())
-            }
-            _ => true,
-        }
-    }
-
-    /// Whether the receiver will compare the type of the message with its own. Also `true` while it has not answered.
-    fn can_describe(&self, content: &Content) -> bool {
-        match self {
-            Self::Remote(lane) => {
-                lane.read(|out| !out.lane.is_attached() || out.lane.can_describe(content))
-            }
-            Self::Local(lane) => lane.can_describe(content),
-        }
     }
 }

@@ -24,7 +24,7 @@ use crate::{
     router::{
         LocalLane, Route, Router,
         admission::{Claim, may_claim_or_ask, on_filled_frame},
-        encode::{encode, encode_described, is_encoding, log_len_for, size, trace},
+        encode::{encode, encode_described, is_encoding, log_len_for, size},
         keys::KeySlot,
         local::CreditSource,
         values::Payload,
@@ -334,7 +334,7 @@ impl Router {
             |shape| log_len_for(value, shape),
         );
         if let Err(why) = accepted {
-            if !needs_names(&why) || !out.lane.takes_schemas() {
+            if !needs_names(&why) {
                 return Err(why);
             }
             // postcard cannot represent this value, so its type is written with names from here on.
@@ -362,7 +362,7 @@ impl Router {
         let sent_type = Outbound::described_type();
         let is_new = !out.lane.is_of_last_type(sent_type);
         if is_new {
-            out.lane.begin_type(sent_type, Vec::new);
+            out.lane.begin_type(sent_type);
         }
 
         let mut passed = None;
@@ -409,11 +409,11 @@ fn hold_passed(out: &mut OutLaneState, passed: Box<PassedObjects>) {
 #[inline(never)]
 pub(in crate::router) fn try_begin_type(out: &mut OutLaneState, value: &dyn Encodable) -> bool {
     let sent_type = value.sent_type();
-    if out.lane.lacks_number_for(sent_type) || (out.lane.takes_schemas() && is_named(sent_type)) {
+    if out.lane.lacks_number_for(sent_type) || is_named(sent_type) {
         return false;
     }
 
-    out.lane.begin_type(sent_type, || trace(value));
+    out.lane.begin_type(sent_type);
     true
 }
 

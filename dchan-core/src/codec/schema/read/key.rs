@@ -51,7 +51,7 @@ impl<'de> Deserializer<'de> for Name<'_, 'de> {
     }
 
     fn deserialize_char<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Misfit> {
-        // A later key may be longer, and some versions of postcard would return its first character.
+        // A later key may be longer, and only the schema can say what is wrong with it.
         *self.is_plain = false;
         visitor.visit_borrowed_str(self.name)
     }

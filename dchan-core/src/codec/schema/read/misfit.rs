@@ -2,6 +2,8 @@
 
 use serde::de::{Expected, Unexpected};
 
+use crate::codec::ReadError;
+
 /// The error returned when a message cannot be decoded as the receiver's type. Its text gives the reason.
 // The text may contain names that a peer has chosen, but never values.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -15,8 +17,8 @@ const MAX_MISFIT_BYTES: usize = 300;
 /// message, and [erasure](crate::codec::erased) copies it at each level of nesting.
 const MAX_REASON_BYTES: usize = 4096;
 
-/// The maximum number of characters of a name that an error or warning shows.
-pub(super) const MAX_SHOWN_NAME_CHARS: usize = 64;
+/// The maximum number of characters of a name that an error shows.
+const MAX_SHOWN_NAME_CHARS: usize = 64;
 
 impl Misfit {
     /// Prefixes the error with the name of the field in which it occurred. `field` is empty if the value is not a
@@ -51,6 +53,12 @@ impl serde::de::Error for Misfit {
         ))
     }
 
+    fn missing_field(field: &'static str) -> Self {
+        Self(format!(
+            "missing field `{field}`. If it was renamed, add `#[serde(alias)]` with its other name"
+        ))
+    }
+
     fn invalid_value(sent: Unexpected<'_>, expected: &dyn Expected) -> Self {
         Self(format!("{expected} is expected, and another {} is sent", kind_of(&sent)))
     }
@@ -76,8 +84,8 @@ fn kind_of(value: &Unexpected<'_>) -> &'static str {
     }
 }
 
-impl From<postcard::Error> for Misfit {
-    fn from(_: postcard::Error) -> Self {
+impl From<ReadError> for Misfit {
+    fn from(_: ReadError) -> Self {
         Self("the message ends too early, or is damaged".into())
     }
 }

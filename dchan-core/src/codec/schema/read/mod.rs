@@ -19,8 +19,6 @@ mod key;
 mod misfit;
 mod named;
 mod parts;
-mod position;
-mod regroup;
 mod text;
 mod tracked;
 mod value;
@@ -28,17 +26,17 @@ mod variant;
 
 use std::cell::Cell;
 
-use postcard::{Deserializer as Postcard, de_flavors::Slice};
+use postcard::{DecodeError, Deserializer as Postcard, UnexpectedEnd, de_flavors::Slice};
 use serde::{
     Deserialize,
     de::{IgnoredAny, Visitor},
 };
 
 pub use self::misfit::Misfit;
-use self::{misfit::misfit, position::ByPosition, tracked::Tracked, value::Value};
+use self::{misfit::misfit, tracked::Tracked, value::Value};
 use super::{Id, Leaf, MESSAGE_TYPE, Node, Schema, Variant, names, text_form::TextForm};
 use crate::codec::{
-    MAX_DEPTH,
+    MAX_DEPTH, ReadError,
     erased::{self, OwnedSeed, Walk},
 };
 
@@ -59,25 +57,17 @@ pub(super) struct Findings {
     pub(super) is_plain: bool,
     /// The message had no `None`, empty collection or enum, so other messages of the type cannot have additional parts.
     pub(super) covers_schema: bool,
-    /// A struct lacks one of the receiver's fields and has a field that the receiver does not know.
-    pub(super) may_be_renamed: bool,
     /// The path through the receiver's type.
     pub(super) path: u64,
-    /// Describes the parts that were matched by position, if any.
-    pub(super) renamed: Option<String>,
 }
 
-/// How a message is read.
+/// What becomes of a string at the sender if the receiver has a type with a binary and a text form, such as a uuid.
 #[derive(Clone, Copy)]
 pub(super) enum Mode<'a> {
-    /// Fields are matched by their names. The reader sets the flag if the sender has a string where the receiver has a
-    /// type with a binary and a text form, such as a uuid.
-    ByName(&'a Cell<bool>),
-    /// Fields are matched by their names, and a type with two forms parses a string as its text form.
+    /// The type reads its binary form, and the reader sets the flag.
+    NotingTexts(&'a Cell<bool>),
+    /// The type parses the string as its text form.
     ParsingTexts,
-    /// Fields with unknown names are matched by their [position]. The result is valid only if it
-    /// [is plain](Findings::is_plain) and has the same path as plain postcard.
-    ByPosition,
 }
 
 /// Reads a message into `seed`.
@@ -88,38 +78,26 @@ pub(super) fn read(
     seed: &mut dyn OwnedSeed,
 ) -> Result<Findings, Misfit> {
     let walk = Walk::default();
-    let mut input = Input::new(schema, bytes, &walk);
-    input.mode = Some(mode);
-    match mode {
-        Mode::ByName(_) => {}
-        // Plain postcard always gives a type its binary form.
-        Mode::ParsingTexts => input.is_plain = false,
-        Mode::ByPosition => {
-            input.by_position = Some(ByPosition::default());
-            // The result must agree with plain postcard, which knows no text forms.
-            input.text_forms = &[];
-        }
-    }
+    let mut input = Input::new(schema, bytes, mode, &walk);
 
     let depth = Cell::new(MAX_DEPTH);
     let message = input.open(TypeRef::Id(MESSAGE_TYPE))?;
     erased::deserialize(seed, Tracked::new(message, &depth, &walk.path), &walk)?;
 
-    let Input { bytes: unread, is_plain, covers_schema, may_be_renamed, by_position, .. } = input;
+    let Input { bytes: unread, is_plain, covers_schema, .. } = input;
     if !unread.finalize()?.is_empty() {
         return misfit("the message is longer than its type");
     }
 
     let path = walk.path.get().get();
-    let renamed = by_position.and_then(ByPosition::into_text);
-    Ok(Findings { is_plain, covers_schema, may_be_renamed, path, renamed })
+    Ok(Findings { is_plain, covers_schema, path })
 }
 
 /// The unread part of a message, and what was found in the part before it.
 pub(super) struct Input<'de> {
     /// The types of the sender's schema.
     nodes: &'de [Node],
-    pub(super) bytes: Postcard<'de, Slice<'de>>,
+    bytes: Postcard<'de, Slice<'de>>,
     /// The names read so far in the names encoding.
     names: Vec<&'de str>,
     /// How many more levels may be nested.
@@ -133,16 +111,11 @@ pub(super) struct Input<'de> {
     is_plain: bool,
     /// See [`Findings::covers_schema`].
     covers_schema: bool,
-    /// See [`Findings::may_be_renamed`].
-    may_be_renamed: bool,
-    /// The matches by position so far. `None` if fields are matched by name only.
-    by_position: Option<ByPosition>,
     /// The receiver's type has called `is_human_readable` for the current value, so it has two forms, and was told to
     /// read the binary one. It must then not be given the bytes of a string.
     has_two_forms: Cell<bool>,
-    /// `None` if the message is only walked to derive its type trace, and not decoded.
-    mode: Option<Mode<'de>>,
-    /// The text form that the sender has announced for each node. Empty if there are none, or none may be used.
+    mode: Mode<'de>,
+    /// The text form that the sender has announced for each node. Empty if there are none.
     text_forms: &'de [Option<TextForm>],
     /// The text form of the current value, and the bytes from its start on.
     text_form: Option<(TextForm, &'de [u8])>,
@@ -183,10 +156,6 @@ pub(super) enum Items<'de> {
     Tuple(&'de [Id]),
     /// The fields of a struct, in their order.
     Fields(&'de [(String, Id)]),
-    /// The entries of a map, each as a pair: the types of key and value, and how many entries are left.
-    Pairs(Option<(Id, Id)>, usize),
-    /// The types of one key and its value.
-    Pair(Id, Id),
     /// Values in the names encoding, up to the end tag.
     Named,
     /// The end tag of the names encoding has been read.
@@ -217,7 +186,7 @@ pub(super) enum Key<'de> {
 }
 
 impl<'de> Input<'de> {
-    pub(super) fn new(schema: &'de Schema, bytes: &'de [u8], walk: &'de Walk) -> Self {
+    fn new(schema: &'de Schema, bytes: &'de [u8], mode: Mode<'de>, walk: &'de Walk) -> Self {
         Self {
             nodes: schema.nodes(),
             bytes: Postcard::from_bytes(bytes),
@@ -226,12 +195,11 @@ impl<'de> Input<'de> {
             steps_left: (bytes.len() + EXTRA_BUDGET_BYTES).saturating_mul(STEPS_PER_BYTE),
             is_named: false,
             walk,
-            is_plain: true,
+            // Plain postcard always gives a type its binary form.
+            is_plain: !matches!(mode, Mode::ParsingTexts),
             covers_schema: true,
-            may_be_renamed: false,
-            by_position: None,
             has_two_forms: Cell::new(false),
-            mode: None,
+            mode,
             text_forms: schema.text_forms(),
             text_form: None,
             prefers_texts: false,
@@ -355,7 +323,7 @@ impl<'de> Input<'de> {
     /// Reads `len` raw bytes.
     fn read_raw(&mut self, len: usize) -> Result<&'de [u8], Misfit> {
         let split = self.peek_rest()?.split_at_checked(len);
-        let (taken, rest) = split.ok_or(postcard::Error::DeserializeUnexpectedEnd)?;
+        let (taken, rest) = split.ok_or(ReadError::Decode(DecodeError::Pop(UnexpectedEnd)))?;
         self.bytes = Postcard::from_bytes(rest);
         Ok(taken)
     }
@@ -383,26 +351,13 @@ impl<'de> Input<'de> {
         items: &mut Items<'de>,
     ) -> Result<Option<Part<'de>>, Misfit> {
         let id = match items {
-            Items::List(_, 0) | Items::Pairs(_, 0) | Items::Ended => return Ok(None),
+            Items::List(_, 0) | Items::Ended => return Ok(None),
             Items::Tuple([]) | Items::Fields([]) => return Ok(None),
             Items::List(Some(id), left) => {
                 *left -= 1;
                 *id
             }
-            Items::Pairs(Some((key, value)), left) => {
-                *left -= 1;
-                // A pair has neither a node nor a header, so it does not go through `begin_part`.
-                self.text_form = None;
-                self.spend_steps(1)?;
-                return Ok(Some(Part::Items(Items::Pair(*key, *value))));
-            }
-            Items::Pair(key, value) => {
-                // The key is next, and the value remains as a list of one element.
-                let key = *key;
-                *items = Items::List(Some(*value), 1);
-                key
-            }
-            Items::List(None, _) | Items::Pairs(None, _) => {
+            Items::List(None, _) => {
                 return misfit("its sender has not announced what this list has");
             }
             Items::Tuple([next, rest @ ..]) => {

@@ -1,11 +1,11 @@
 //! Reads the contents of lists, maps and structs.
 //!
-//! `read_items` and `read_map` enter a level of nesting and do not leave it. Instead, whoever reads several values in a
+//! `read_items` and `read_entries` enter a level of nesting and do not leave it. Instead, whoever reads several values in a
 //! row, as `List` and `Map` do, restores the depth after each of them.
 
 use serde::{
     Deserialize,
-    de::{DeserializeSeed, MapAccess, SeqAccess, Visitor, value::U64Deserializer},
+    de::{DeserializeSeed, MapAccess, SeqAccess, Visitor},
 };
 
 use super::{Entries, Input, Items, Key, Misfit, Part, TypeRef, key::Name, misfit, value::Value};
@@ -37,28 +37,6 @@ impl<'de> Input<'de> {
         wanted: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, Misfit> {
-        self.read_map(entries, wanted, None, visitor)
-    }
-
-    /// Reads a struct whose fields are matched by position. A field whose name is not in `known`, the receiver's names,
-    /// is passed to the receiver by its index.
-    pub(super) fn read_indexed_fields<V: Visitor<'de>>(
-        &mut self,
-        entries: Entries<'de>,
-        known: &'static [&'static str],
-        visitor: V,
-    ) -> Result<V::Value, Misfit> {
-        self.read_map(entries, &[], Some(Indices { known, next: 0 }), visitor)
-    }
-
-    /// Presents `entries` to the visitor as a map, and checks that the visitor has read all of them.
-    fn read_map<V: Visitor<'de>>(
-        &mut self,
-        entries: Entries<'de>,
-        wanted: &'static [&'static str],
-        indices: Option<Indices>,
-        visitor: V,
-    ) -> Result<V::Value, Misfit> {
         self.enter()?;
         let mut map = Map {
             input: self,
@@ -68,7 +46,6 @@ impl<'de> Input<'de> {
             wanted,
             has_wanted: wanted.is_empty(),
             has_names: false,
-            indices,
         };
         let result = visitor.visit_map(&mut map)?;
 
@@ -112,10 +89,7 @@ impl<'de> SeqAccess<'de> for &mut List<'_, 'de> {
 
     fn size_hint(&self) -> Option<usize> {
         match self.items {
-            Items::List(_, left) | Items::Pairs(_, left) => {
-                Some(left.min(MAX_PREALLOCATED_ELEMENTS))
-            }
-            Items::Pair(..) => Some(2),
+            Items::List(_, left) => Some(left.min(MAX_PREALLOCATED_ELEMENTS)),
             Items::Tuple(items) => Some(items.len()),
             Items::Fields(items) => Some(items.len()),
             Items::Named | Items::Ended => None,
@@ -137,15 +111,6 @@ struct Map<'a, 'de> {
     has_wanted: bool,
     /// A key was a name.
     has_names: bool,
-    indices: Option<Indices>,
-}
-
-/// Counts the fields of a struct whose unknown names are replaced by their indices.
-struct Indices {
-    /// The names that the receiver knows.
-    known: &'static [&'static str],
-    /// The index of the next field at the sender.
-    next: u64,
 }
 
 impl<'de> MapAccess<'de> for &mut Map<'_, 'de> {
@@ -178,15 +143,6 @@ impl<'de> MapAccess<'de> for &mut Map<'_, 'de> {
         self.field = name;
         self.has_names = true;
         self.has_wanted = self.has_wanted || self.wanted.contains(&name);
-
-        // A derived `Deserialize` identifies a field by its index as well as by its name.
-        if let Some(indices) = &mut self.indices {
-            let index = indices.next;
-            indices.next += 1;
-            if !indices.known.contains(&name) {
-                return seed.deserialize(U64Deserializer::new(index)).map(Some);
-            }
-        }
 
         seed.deserialize(Name { name, is_plain: &mut self.input.is_plain }).map(Some)
     }

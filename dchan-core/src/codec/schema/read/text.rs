@@ -26,7 +26,7 @@ const NO_LIST: &str = "it is a list here, and a text there";
 impl<'de> Value<'_, 'de> {
     /// Reads a value for a receiver that expects a string.
     pub(super) fn read_text<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Misfit> {
-        let Value { input, part } = self.unwrapped()?;
+        let Value { input, part } = self.without_options()?;
         if let Some(text) = input.read_text_form()? {
             return visitor.visit_str(&text);
         }
@@ -48,7 +48,7 @@ impl<'de> Value<'_, 'de> {
     pub(super) fn read_bytes<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Misfit> {
         // The flag is read first, because unwrapping the value clears it.
         let has_two_forms = self.input.has_two_forms.get();
-        let Value { input, part } = self.ungrouped()?;
+        let Value { input, part } = self;
         if input.prefers_texts
             && let Some(text) = input.read_text_form()?
         {
@@ -81,7 +81,7 @@ impl<'de> Value<'_, 'de> {
     }
 
     /// Decides whether a type with two forms gets this value as its text form, which requires that the value is a
-    /// string. [`Mode::ByName`] only notes that it has met such a string, so that the message can be read again if it
+    /// string. [`Mode::NotingTexts`] only notes that it has met such a string, so that the message can be read again if it
     /// fails.
     pub(super) fn offers_text(&self) -> bool {
         let is_text = match self.part {
@@ -96,12 +96,11 @@ impl<'de> Value<'_, 'de> {
         }
 
         match self.input.mode {
-            Some(Mode::ParsingTexts) => true,
-            Some(Mode::ByName(met_text)) => {
+            Mode::ParsingTexts => true,
+            Mode::NotingTexts(met_text) => {
                 met_text.set(true);
                 false
             }
-            Some(Mode::ByPosition) | None => false,
         }
     }
 }

@@ -7,9 +7,6 @@
 //! These fields of `Input` steer the methods:
 //!
 //! - `is_plain` stays set as long as *plain postcard*, which decodes without the schema, would give the same result.
-//! - `by_position` is `Some` in a further attempt, made if matching fields by name has failed or may have lost a
-//!   renamed one. Only then are *groups*, which are tuples and structs, rearranged to fit the receiver:
-//!   `(a, (b, c))` is read as `(a, b, c)`, and `(a,)` as `a`.
 //! - `is_named` is set for a message in the self-describing *names encoding*, which may have been made from JSON.
 //! - `has_two_forms` and `prefers_texts` concern types such as uuids, which are bytes to postcard and a string, their
 //!   *text form*, to JSON.
@@ -23,10 +20,7 @@ use super::{
     Entries, Input, Items, Key, Misfit, Part, TypeRef, misfit,
     variant::{Chosen, NamedContent},
 };
-use crate::{
-    base::WITH_TEXT_FORMS,
-    codec::schema::{Id, Leaf},
-};
+use crate::{base::WITH_TEXT_FORMS, codec::schema::Leaf};
 
 /// The deserializer for one value, whose header has been read.
 pub(super) struct Value<'a, 'de> {
@@ -44,14 +38,8 @@ pub(super) const TEXT: &[Leaf] = &[Leaf::Str, Leaf::Bytes, Leaf::Char];
 const RAW_JSON: &str = "$serde_json::private::RawValue";
 
 impl<'a, 'de> Value<'a, 'de> {
-    /// Unwraps options and, if parts are matched by position, groups with a single part. This is for a receiver that
-    /// expects neither an option nor a group.
-    pub(super) fn unwrapped(self) -> Result<Self, Misfit> {
-        self.ungrouped()?.without_options()
-    }
-
     /// Unwraps any number of `Some`s, for a receiver whose value is not optional. Fails at a `None`.
-    fn without_options(mut self) -> Result<Self, Misfit> {
+    pub(super) fn without_options(mut self) -> Result<Self, Misfit> {
         loop {
             let content = match self.part {
                 Part::Some(content) => content,
@@ -98,7 +86,7 @@ impl<'a, 'de> Value<'a, 'de> {
         leaves: &[Leaf],
         visitor: V,
     ) -> Result<V::Value, Misfit> {
-        let value = self.unwrapped()?;
+        let value = self.without_options()?;
         let is_expected = matches!(&value.part, Part::Leaf(leaf) if leaves.contains(leaf));
         value.input.is_plain &= is_expected;
         value.visit_as_sent(visitor)
@@ -125,7 +113,7 @@ impl<'a, 'de> Value<'a, 'de> {
     /// names encoding: such a message may come from JSON, which rounds.
     fn read_float<V: Visitor<'de>>(self, wanted: Leaf, visitor: V) -> Result<V::Value, Misfit> {
         let wants_f32 = wanted == Leaf::F32;
-        let Value { input, part } = self.unwrapped()?;
+        let Value { input, part } = self.without_options()?;
 
         let (float, is_exact) = match part {
             // Both kinds of floats can represent every `f32`.
@@ -154,19 +142,6 @@ impl<'a, 'de> Value<'a, 'de> {
         }
         visitor.visit_f64(float)
     }
-}
-
-/// Returns whether one of the sender's fields may have been renamed: the receiver does not know its name, and misses a
-/// field of its own.
-fn may_be_renamed(fields: &[&str], sent_fields: &[(String, Id)]) -> bool {
-    // If the sender has more fields, they cannot be matched by position.
-    if sent_fields.len() > fields.len() {
-        return false;
-    }
-
-    let has_unknown_field = sent_fields.iter().any(|(sent, _)| !fields.contains(&sent.as_str()));
-    has_unknown_field
-        && fields.iter().any(|field| sent_fields.iter().all(|(sent, _)| sent != field))
 }
 
 fn is_whole_number(leaf: Leaf) -> bool {
@@ -226,7 +201,7 @@ impl<'de> Deserializer<'de> for Value<'_, 'de> {
         deserialize_u32 => UNSIGNED;
         deserialize_u64 => UNSIGNED;
         deserialize_u128 => UNSIGNED;
-        // Not `TEXT`, because some versions of postcard accept a longer string and return its first character.
+        // Not `TEXT`, because a later string may be longer, and only the schema can say what is wrong with it.
         deserialize_char => &[Leaf::Char];
         deserialize_unit => &[Leaf::Unit];
     }
@@ -272,21 +247,20 @@ impl<'de> Deserializer<'de> for Value<'_, 'de> {
 
     /// Also accepts a value that is not optional at the sender.
     fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Misfit> {
-        let value = self.ungrouped()?;
-        match value.part {
+        match self.part {
             Part::None => visitor.visit_none(),
             Part::Some(content) => {
-                value.input.enter()?;
-                visitor.visit_some(value.input.open(content)?)
+                self.input.enter()?;
+                visitor.visit_some(self.input.open(content)?)
             }
             // In JSON, a unit and `None` are both `null`.
             Part::Leaf(Leaf::Unit) => {
-                value.input.is_plain = false;
+                self.input.is_plain = false;
                 visitor.visit_none()
             }
             _ => {
-                value.input.is_plain = false;
-                visitor.visit_some(value)
+                self.input.is_plain = false;
+                visitor.visit_some(self)
             }
         }
     }
@@ -312,7 +286,7 @@ impl<'de> Deserializer<'de> for Value<'_, 'de> {
         }
 
         // The visitor of a `RawValue` expects the struct that the sender's `RawValue` has written.
-        let value = self.unwrapped()?;
+        let value = self.without_options()?;
         if !value.is_raw_json() {
             return misfit("it is a `RawValue` here, and none there");
         }
@@ -322,7 +296,7 @@ impl<'de> Deserializer<'de> for Value<'_, 'de> {
     fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Misfit> {
         // The flag is read first, because unwrapping the value clears it.
         let has_two_forms = self.input.has_two_forms.get();
-        let Value { input, part } = self.unwrapped()?;
+        let Value { input, part } = self.without_options()?;
 
         match part {
             // An empty arm means that the two sides agree, so the value is passed on below and stays plain.
@@ -333,31 +307,17 @@ impl<'de> Deserializer<'de> for Value<'_, 'de> {
             Part::Leaf(Leaf::Str) if !input.is_named && !has_two_forms => {
                 return input.list_of_bytes(Leaf::Str, visitor);
             }
-            Part::Entries(entries) => return input.map_as_list(entries, visitor),
+            Part::Entries(_) => return misfit("it is a list here, and a map or struct there"),
             _ => input.is_plain = false,
         }
         Value { input, part }.visit_as_sent(visitor)
     }
 
-    fn deserialize_tuple<V: Visitor<'de>>(
-        self,
-        len: usize,
-        visitor: V,
-    ) -> Result<V::Value, Misfit> {
-        // When matching by position, an option is not unwrapped, because it may be the first field of the tuple.
-        let is_by_position = self.input.by_position.is_some();
-        let Value { input, part } = if is_by_position { self } else { self.without_options()? };
-
+    fn deserialize_tuple<V: Visitor<'de>>(self, _: usize, visitor: V) -> Result<V::Value, Misfit> {
+        let Value { input, part } = self.without_options()?;
         match part {
-            // When matching by name, the visitor deals with another length, as it may have defaults for missing fields.
-            Part::Items(Items::Tuple(fields)) if !is_by_position || fields.len() == len => {}
-            Part::Items(Items::Pair(..)) if len == 2 => {}
-            Part::Entries(Entries::Fields(sent_name, sent_fields))
-                if is_by_position && sent_fields.len() == len =>
-            {
-                return input.struct_as_tuple(sent_name, sent_fields, visitor);
-            }
-            _ if is_by_position => return Value { input, part }.regroup(len, visitor),
+            // The visitor deals with another length, as it may have defaults for missing fields.
+            Part::Items(Items::Tuple(_)) => {}
             _ => input.is_plain = false,
         }
         Value { input, part }.visit_as_sent(visitor)
@@ -373,12 +333,9 @@ impl<'de> Deserializer<'de> for Value<'_, 'de> {
     }
 
     fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Misfit> {
-        let Value { input, part } = self.ungrouped()?.unwrapped_entries()?;
+        let Value { input, part } = self.unwrapped_entries()?;
         match part {
             Part::Entries(Entries::Map(..)) => {}
-            Part::Items(Items::List(element, len)) if input.by_position.is_some() => {
-                return input.list_as_map(element, len, visitor);
-            }
             _ => input.is_plain = false,
         }
         Value { input, part }.visit_as_sent(visitor)
@@ -391,12 +348,6 @@ impl<'de> Deserializer<'de> for Value<'_, 'de> {
         fields: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, Misfit> {
-        // By position, a struct is read like a tuple of its fields if the sender has no struct.
-        let is_struct = matches!(self.part, Part::Entries(Entries::Fields(..)));
-        if self.input.by_position.is_some() && !is_struct {
-            return self.deserialize_tuple(fields.len(), visitor);
-        }
-
         let Value { input, part } = self.unwrapped_entries()?;
         let entries = match part {
             Part::Entries(entries) => entries,
@@ -412,11 +363,6 @@ impl<'de> Deserializer<'de> for Value<'_, 'de> {
                 if sent_names.eq(fields.iter().copied()) {
                     return input.read_items(Items::Fields(sent_fields), visitor);
                 }
-                if input.by_position.is_some() {
-                    return input.fields_by_position(name, fields, sent_name, sent_fields, visitor);
-                }
-                // This makes the caller try again by position, even if matching by name succeeds.
-                input.may_be_renamed |= may_be_renamed(fields, sent_fields);
                 sent_name
             }
             Entries::NamedFields(sent_name) => sent_name,
@@ -437,7 +383,7 @@ impl<'de> Deserializer<'de> for Value<'_, 'de> {
         variants: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, Misfit> {
-        let Value { input, part } = self.unwrapped()?;
+        let Value { input, part } = self.without_options()?;
         let (name, number, content) = match part {
             Part::Variant { name, number, content } => (name, number, Some(content)),
             // As in JSON, the name alone stands for a variant without content.

@@ -102,8 +102,8 @@ fn common_types_need_no_names() {
         same(values);
         let mut sent = Sent::default();
         for value in values {
-            // What earlier versions understand.
-            assert_eq!(sent.send(value).bytes, postcard::to_stdvec(value).unwrap());
+            // Such types need no names.
+            assert_eq!(sent.send(value).bytes, postcard::to_vec(value).unwrap());
         }
         assert!(!sent.schema.is_named());
     }

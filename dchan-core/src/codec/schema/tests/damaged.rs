@@ -10,7 +10,7 @@ use super::*;
 
 fn schema(nodes: &[Node]) -> Vec<u8> {
     let entries = (0u32..).zip(nodes);
-    entries.flat_map(|entry| postcard::to_stdvec(&entry).unwrap()).collect()
+    entries.flat_map(|entry| postcard::to_vec(&entry).unwrap()).collect()
 }
 
 fn received(nodes: &[Node]) -> ReceivedType {
@@ -34,7 +34,7 @@ fn endless_types_have_an_end() {
         received(nodes).decode::<Vec<Old>>(&[]).unwrap_err();
     }
     let endless = received(&[Node::List(Some(1)), Node::Leaf(Leaf::Unit)]);
-    let most = postcard::to_stdvec(&u64::MAX).unwrap();
+    let most = postcard::to_vec(&u64::MAX).unwrap();
     endless.decode::<Vec<()>>(&most).unwrap_err();
     endless.decode::<IgnoredAny>(&most).unwrap_err();
 }
@@ -42,7 +42,7 @@ fn endless_types_have_an_end() {
 #[test]
 fn a_schema_has_a_bound() {
     let mut schema = Schema::default();
-    let leaf = |id: u32| postcard::to_stdvec(&(id, Node::Leaf(Leaf::U8))).unwrap();
+    let leaf = |id: u32| postcard::to_vec(&(id, Node::Leaf(Leaf::U8))).unwrap();
     schema.merge(&leaf(1)).unwrap_err();
     for id in 0..MAX_SCHEMA_NODES as u32 {
         schema.merge(&leaf(id)).unwrap();
@@ -50,7 +50,7 @@ fn a_schema_has_a_bound() {
     schema.merge(&leaf(MAX_SCHEMA_NODES as u32)).unwrap_err();
     let wide = |id: u32| {
         let fields = (0..2000).map(|at| (at.to_string(), 0)).collect();
-        postcard::to_stdvec(&(id, Node::Struct("Wide".into(), fields))).unwrap()
+        postcard::to_vec(&(id, Node::Struct("Wide".into(), fields))).unwrap()
     };
     let taken = (0..MAX_SCHEMA_NODES as u32)
         .take_while(|id| schema.merge(&wide(*id)).is_ok())
@@ -68,15 +68,15 @@ fn a_long_name_does_not_occur_without_end() {
     let fields = received(&[Node::List(Some(1)), field, unit.clone()]);
     let variants = received(&[Node::List(Some(1)), variant, unit]);
     let read = |count: usize| {
-        let named = names::encode(&vec![Called(0, &NAME); count], StdVec::new()).unwrap();
+        let named = names::encode(&vec![Called(0, &NAME); count], Vec::new()).unwrap();
         [
-            fields.decode::<Value>(&postcard::to_stdvec(&count).unwrap()),
-            variants.decode(&postcard::to_stdvec(&vec![0u8; count]).unwrap()),
+            fields.decode::<Value>(&postcard::to_vec(&count).unwrap()),
+            variants.decode(&postcard::to_vec(&vec![0u8; count]).unwrap()),
             decode_described(&[named_prefix(), named].concat()),
         ]
     };
     for few in read(10) {
-        assert_eq!(few.unwrap().value.as_array().unwrap().len(), 10);
+        assert_eq!(few.unwrap().as_array().unwrap().len(), 10);
     }
     for many in read(5000) {
         assert_eq!(many.err().unwrap().to_string(), "it has too many parts for its bytes");
@@ -87,7 +87,7 @@ fn a_long_name_does_not_occur_without_end() {
 fn a_message_brings_no_longer_schema_than_a_lane() {
     let read = |entries: usize| {
         let schema = schema(&[Node::Leaf(Leaf::Unit)]).repeat(entries);
-        decode_described::<()>(&postcard::to_stdvec(&schema).unwrap())
+        decode_described::<()>(&postcard::to_vec(&schema).unwrap())
     };
     read(MAX_SCHEMA_BYTES / 3).unwrap();
     read(MAX_SCHEMA_BYTES / 3 + 1).unwrap_err();
@@ -99,12 +99,10 @@ fn earlier_messages_can_be_read_after_their_type_has_become_too_large() {
     static LONG: LazyLock<String> = LazyLock::new(|| "n".repeat(MAX_SCHEMA_BYTES));
     let schema = SentSchema::default();
     let earlier = Described::new(&Called(0, "Short"), &schema).unwrap();
-    assert!(Described::new(&Called(1, &LONG), &schema).unwrap().is_named());
+    Described::new(&Called(1, &LONG), &schema).unwrap();
+    assert!(schema.is_named());
     let mut value = None::<Value>;
-    schema
-        .describe(earlier.message)
-        .decode(&mut value, crate::codec::Matching::Name)
-        .unwrap();
+    schema.describe(earlier.message).decode(&mut value).unwrap();
     assert_eq!(value.unwrap(), "Short");
 }
 
@@ -121,7 +119,7 @@ impl Serialize for Called {
 fn sample() -> (Message, Vec<u8>) {
     let events = vec![v1::Event::Moved(1, 2), v1::Event::Ended(1)];
     let value = (old(1), events, BTreeMap::from([("a", Some(1.5f32))]));
-    let named = [named_prefix(), names::encode(&value, StdVec::new()).unwrap()].concat();
+    let named = [named_prefix(), names::encode(&value, Vec::new()).unwrap()].concat();
     (Sent::default().send(&value), named)
 }
 

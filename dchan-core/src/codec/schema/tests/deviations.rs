@@ -168,8 +168,8 @@ fn a_failure_cannot_be_ignored() {
             tuple.end()
         }
     }
-    encode_shaped(&Ignores(false), StdVec::new()).unwrap();
-    encode_shaped(&Ignores(true), StdVec::new()).unwrap_err();
+    encode_shaped(&Ignores(false), Vec::new()).unwrap();
+    encode_shaped(&Ignores(true), Vec::new()).unwrap_err();
 }
 
 types! {

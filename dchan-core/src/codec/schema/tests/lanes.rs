@@ -2,7 +2,7 @@
 
 use proptest::prelude::*;
 
-use super::{by_position::Remark, *};
+use super::{same_bytes::Remark, *};
 use crate::codec::tests::{Zoo, zoo};
 
 /// A source of numbers that gives the same in each run.
@@ -69,29 +69,6 @@ fn types_without_options_lists_and_variants_are_compared_once() {
     assert!(!fits(Added { hint: None, ..added(1) }));
 }
 
-/// A trace is made from a message as from its value: earlier versions compare it with their type.
-#[test]
-fn traces_are_made_from_messages() {
-    fn check<T: Serialize>(value: T) {
-        let mut sent = Sent::default();
-        let message = sent.send(&value);
-        let trace = sent.schema.trace_of(&message.bytes);
-        assert_eq!(trace, crate::codec::trace::trace(&value));
-    }
-    check(old(1));
-    check((1u8, -1i64, Some(2.5f32), None::<u8>, (), "text", 'x', true));
-    check(vec![v1::Event::Begun, v1::Event::Paid { by: "x".into() }, v1::Event::Moved(1, 2)]);
-    check(vec![vec![old(1)]; 20]);
-    check((0..20u8).map(|at| (at, Some(old(1)))).collect::<BTreeMap<_, _>>());
-    let large = vec![[[[7u8; 30]; 30]; 30]; 2];
-    let trace = {
-        let mut sent = Sent::default();
-        let message = sent.send(&large);
-        sent.schema.trace_of(&message.bytes)
-    };
-    assert!(trace.len() < crate::codec::trace::MAX_TRACE_BYTES && trace.len() > 10_000);
-}
-
 /// A dead letter has the message that was given up as its last field, as it was encoded.
 #[test]
 fn a_message_may_be_enclosed_in_a_struct() {
@@ -110,7 +87,7 @@ fn a_message_may_be_enclosed_in_a_struct() {
         let others = Others { reason: "late".into(), attempts: 3 };
         let sent = Described::new(message, &SentSchema::default()).unwrap();
         let letter = sent.enclose(&others, "Letter", "message").unwrap();
-        decode_described(&[letter.prefix(), letter.message].concat()).unwrap().value
+        decode_described(&[letter.prefix(), letter.message].concat()).unwrap()
     }
     let expected = Letter { reason: "late".into(), attempts: 3, message: added(1) };
     assert_eq!(letter::<_, Added>(&old(1)), expected);
@@ -147,7 +124,7 @@ fn a_recorded_message_is_read_by_later_versions() {
         replay::<Remark>(&record(&old(1)).unwrap())
             .unwrap_err()
             .0
-            .contains("add an alias")
+            .contains("#[serde(alias)]")
     );
 }
 

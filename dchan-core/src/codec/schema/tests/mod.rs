@@ -2,11 +2,11 @@
 
 mod as_json;
 mod by_name;
-mod by_position;
 mod damaged;
 mod deviations;
 mod from_json;
 mod lanes;
+mod same_bytes;
 mod text_forms;
 mod texts;
 
@@ -15,7 +15,6 @@ use std::{
     fmt::Debug,
 };
 
-use postcard::ser_flavors::StdVec;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::*;
@@ -58,7 +57,7 @@ impl Sent {
     }
 
     fn send_plain<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<Message, EncodeError> {
-        let (bytes, shape) = encode_shaped(value, StdVec::new())?;
+        let (bytes, shape) = encode_shaped(value, Vec::new())?;
         let needed_len = self.schema.log_len_for(&value, shape)?;
         Ok(Message { update: self.catch_up(needed_len), bytes, brings_schema: false })
     }
@@ -83,9 +82,9 @@ impl Received {
 
     fn get_again<T: DeserializeOwned>(&self, message: &Message) -> Result<T, Misfit> {
         if message.brings_schema {
-            return decode_described(&message.bytes).map(|got| got.value);
+            return decode_described(&message.bytes);
         }
-        self.plain.decode(&message.bytes).map(|got| got.value)
+        self.plain.decode(&message.bytes)
     }
 }
 

@@ -93,7 +93,7 @@ fn messages_keep_their_bytes_and_their_fast_path() {
     let (mut sent, received) = (Sent::default(), Received::default());
     for visit in visits() {
         let message = sent.send(&visit);
-        assert_eq!(message.bytes, postcard::to_allocvec(&visit).unwrap());
+        assert_eq!(message.bytes, postcard::to_vec(&visit).unwrap());
         assert_eq!(received.get::<Visit>(&message).unwrap(), visit);
         assert!(received.plain.is_trusted::<Visit>(&message.bytes));
     }
@@ -122,13 +122,12 @@ fn a_type_that_writes_another_text_gets_none() {
 fn a_false_or_unknown_note_changes_no_value() {
     let read = |form: &str, id: Id| {
         let note = Node::Struct("$dchan::TextForm".into(), vec![(form.into(), id)]);
-        let schema =
-            postcard::to_allocvec(&((0_u32, Node::Leaf(Leaf::Str)), (1_u32, note))).unwrap();
+        let schema = postcard::to_vec(&((0_u32, Node::Leaf(Leaf::Str)), (1_u32, note))).unwrap();
         StoredMessage { schema: schema.into(), value: b"\x02ab"[..].into() }
             .read::<String>()
             .ok()
     };
     assert_eq!(read("uuid", 0).as_deref(), Some("ab"));
     assert_eq!(read("uuid", Id::MAX).as_deref(), Some("ab"));
-    assert_eq!(read("of a later release", 0).as_deref(), Some("ab"));
+    assert_eq!(read("an unknown form", 0).as_deref(), Some("ab"));
 }

@@ -12,7 +12,7 @@ use std::{
 
 use rangemap::RangeSet;
 
-use super::{Settling, Work};
+use super::Work;
 use crate::{
     LaneId,
     inbox::{InboxJobId, Source, Upstream, core::Core},
@@ -55,7 +55,7 @@ impl Work {
     pub(in crate::inbox::core) fn give_up(&mut self) -> RangeSet<u64> {
         let was_given_up = self.given_up;
         self.given_up = true;
-        if was_given_up || self.settling != Settling::ByNumber {
+        if was_given_up || !self.is_remote {
             return RangeSet::new();
         }
 
@@ -94,16 +94,13 @@ impl Work {
     ///
     /// A lane that was given up reports no more finished jobs. The result is then the number of its last report, which
     /// has not counted: so the verdict is `false` unless the job counts as a late one. The result is `None` if the
-    /// sending node of such a lane does not settle by number.
+    /// sender of such a lane is in this process.
     pub(super) fn next_report_number(&self) -> Option<u64> {
         if !self.given_up {
             return Some(self.reports.next_number());
         }
 
-        match self.settling {
-            Settling::ByNumber => Some(self.reports.last_number()),
-            Settling::Unknown | Settling::InOrder => None,
-        }
+        self.is_remote.then(|| self.reports.last_number())
     }
 }
 
@@ -123,13 +120,10 @@ impl Core {
             return Some(self.uncounted.verdict(job, report));
         };
 
-        // Local and old senders confirm nothing, so their jobs always count.
+        // Local senders confirm nothing, so their jobs always count.
         let Source::Remote { lane: id, upstream, .. } = &lane.source else {
             return Some(Verdict::Known(true));
         };
-        if lane.work.settling == Settling::InOrder {
-            return Some(Verdict::Known(true));
-        }
 
         if !lane.work.late.is_empty() && upstream.is_late(*id, job.number) {
             return Some(Verdict::Late(upstream.clone(), *id));
@@ -152,7 +146,7 @@ impl Core {
         let Source::Remote { lane: id, upstream, .. } = &lane.source else {
             return;
         };
-        if lane.work.settling != Settling::ByNumber {
+        if !lane.work.is_remote {
             return;
         }
         let Some(last_counted) = lane.work.reports.last_counted() else {

@@ -8,12 +8,12 @@ use crate::{
     Boot, Namespace, NodeId, ReceiverId,
     inbox::{Inbox, InboxJobId, Upstream},
     lane::Volume,
-    wire::{Attach, Closed, Credit, Flags, ReceiverKind, Resumed},
+    wire::{Attach, Closed, Control, Credit, Flags, ReceiverKind, Resumed},
 };
 
 const LANE: LaneId = LaneId(17);
 
-/// A connection in which the sending node has announced no features yet.
+/// A connection that discards everything.
 struct Silent;
 
 impl Upstream for Silent {
@@ -23,11 +23,7 @@ impl Upstream for Silent {
     fn send_credit(&self, _: Epoch, _: LaneId) {}
     fn piggyback_credit(&self, _: Epoch, _: LaneId) {}
     fn stop(&self, _: Epoch, _: LaneId) {}
-    fn settles_by_number(&self, _: Epoch) -> Option<bool> {
-        None
-    }
     fn report(&self, _: Epoch, _: Report) {}
-    fn not_found(&self, _: Epoch, _: LaneId) {}
     fn closed(&self, _: Epoch, _: Closed) {}
     fn done_late(&self, _: Epoch, _: LaneId, _: &RangeSet<u64>) {}
     fn is_late(&self, _: LaneId, _: u64) -> bool {
@@ -64,30 +60,35 @@ fn no_report_overtakes_those_that_the_last_connection_has_lost() {
     let (inbox, source, attach) = worker();
     inbox.with(|core| {
         let account = core.open(source, 1, &attach).unwrap();
-        core.on_features(account, 1, true);
         let first = done(core, account, 0);
         assert_eq!(core.reports(account, LANE, 1).len(), 1);
+
         core.attach(account, 2, &attach);
         let second = done(core, account, 1);
-        assert_eq!(core.reports(account, LANE, 2), []);
-        core.on_features(account, 2, true);
-        let numbers: Vec<u64> =
-            core.reports(account, LANE, 2).iter().map(|report| report.number).collect();
-        assert_eq!((first, numbers), (1, vec![second]));
+        assert_eq!(due_reports(core, account, 2), [0, first, second]);
     });
 }
 
-/// A transport may bring the `Fin` of a lane before the first heartbeat, which has the features.
+/// A transport may bring the `Fin` of a lane before the writer has fetched its reports.
 #[test]
-fn a_lane_that_ends_before_the_features_are_known_gets_its_reports() {
+fn a_lane_that_ends_right_after_it_was_resumed_gets_its_reports() {
     let (inbox, source, attach) = worker();
     inbox.with(|core| {
         let account = core.open(source, 1, &attach).unwrap();
-        core.on_features(account, 1, true);
-        done(core, account, 0);
+        let report = done(core, account, 0);
         core.attach(account, 2, &attach);
         core.on_fin(account, 2);
-        core.on_features(account, 2, true);
-        assert_eq!(core.reports(account, LANE, 2).len(), 1);
+        assert_eq!(due_reports(core, account, 2), [0, report]);
     });
+}
+
+/// The numbers of the reports that the writer of the connection `epoch` would send now.
+fn due_reports(core: &mut Core, account: AccountId, epoch: Epoch) -> Vec<u64> {
+    let mut numbers = Vec::new();
+    for control in core.due(account, LANE, epoch) {
+        if let Control::Report(report) = control {
+            numbers.push(report.number);
+        }
+    }
+    numbers
 }

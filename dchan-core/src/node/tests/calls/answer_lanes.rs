@@ -10,7 +10,6 @@ use tokio::{
 use crate::{
     Client, Faults, Node, Server,
     node::tests::{Cluster, two},
-    wire::Features,
 };
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -26,12 +25,6 @@ pub(super) async fn client(node: &Node, name: &str) -> Client<usize, String> {
     let client = node.client(name).await.unwrap();
     client.wait_for_servers(1).await.unwrap();
     client
-}
-
-/// Makes a node announce the features of release 0.7.
-pub(super) fn make_old(node: &Node) {
-    let features = Features::from_bits(0x0fff);
-    node.inner().shared.features.set(features).expect("it has spoken to nobody yet");
 }
 
 /// Opens `count` services at `server`, and calls each from `caller`.
@@ -89,15 +82,10 @@ async fn the_first_answer_of_a_further_service_takes_no_longer_than_that_of_the_
 }
 
 #[tokio::test(start_paused = true)]
-async fn many_services_share_lanes_and_an_old_caller_gets_only_one() {
-    for (is_old, lanes) in [(false, 15), (true, 1)] {
-        let (_network, a, b) = two().await;
-        if is_old {
-            make_old(&a);
-        }
-        let _servers = use_services(&b, &a, 40).await;
-        assert_eq!(b.inner().calls.routers().len(), lanes);
-    }
+async fn many_services_share_lanes() {
+    let (_network, a, b) = two().await;
+    let _servers = use_services(&b, &a, 40).await;
+    assert_eq!(b.inner().calls.routers().len(), 15);
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,8 +1,8 @@
 //! Answers beyond the size limit, in virtual time.
 
-use super::answer_lanes::{client, make_old, serve};
+use super::answer_lanes::{client, serve};
 use crate::{
-    CallError, Config,
+    Config,
     node::tests::{Cluster, log_file::LogFile},
 };
 
@@ -36,14 +36,4 @@ async fn an_answer_that_is_too_large_names_its_size_and_the_limit() {
             assert!(line.contains(part), "{line}");
         }
     }
-}
-
-#[tokio::test(start_paused = true)]
-async fn an_old_caller_learns_that_an_answer_is_too_large() {
-    let cluster = Cluster::start_with([limited; 3]).await;
-    make_old(&cluster.a);
-    let _server = serve(&cluster.b, "export").await;
-
-    let answer = client(&cluster.a, "export").await.call(200_000).await;
-    assert_eq!(answer, Err(CallError::WrongAnswer { is_encoded: false }));
 }

@@ -1,21 +1,16 @@
-//! Generated pairs of types give what serde_json gives, or a refusal, on each way that a value can take. The exception is
-//! a match by position, which is reported each time, and does not happen with `strict_field_names`.
+//! Generated pairs of types give what serde_json gives, or a refusal, on each way that a value can take.
 
 use serde_json::Value;
 
 use super::{
-    by_position::{WARNING, three},
     dynamic::{RECEIVED, ROOT, Received, Sent},
     generator::Pair,
     *,
 };
 use crate::{
-    Headers, JobId, Namespace, QueuedJob, StoredMessage,
-    codec::{
-        Matching,
-        schema::{Described, ReceivedType, SentSchema, decode_by},
-    },
-    node::tests::unreadable_log::Capture,
+    StoredMessage,
+    codec::schema::{Described, ReceivedType, SentSchema},
+    node::tests::lending::{job, lender, send},
     received_as,
 };
 
@@ -23,19 +18,13 @@ use crate::{
 const PAIRS: u64 = 500;
 const PAIRS_ON_NODES: u64 = 25;
 
-/// What has become of a message.
-#[derive(Clone, Debug, PartialEq)]
-enum Outcome {
-    ByName(Value),
-    ByPosition(Value),
-    Refused,
-}
+/// The value that a message was read as. `None` if it was refused.
+type Outcome = Option<Value>;
 
 /// How many messages had each outcome.
 #[derive(Debug, Default)]
 struct Counts {
     as_json: usize,
-    by_position: usize,
     refused_as_by_json: usize,
     refused_only_here: usize,
 }
@@ -43,14 +32,13 @@ struct Counts {
 impl Counts {
     /// Compares an outcome with what serde_json gives, and counts it.
     #[track_caller]
-    fn check(&mut self, outcome: &Outcome, sent: &Sent, may_match_by_position: bool, seed: u64) {
+    fn check(&mut self, outcome: &Outcome, sent: &Sent, seed: u64) {
         let text = serde_json::to_string(sent).unwrap();
         let json = serde_json::from_str(&text).ok().map(|Received(value)| value);
         match (outcome, &json) {
-            (Outcome::ByName(got), Some(json)) if got == json => self.as_json += 1,
-            (Outcome::ByPosition(_), _) if may_match_by_position => self.by_position += 1,
-            (Outcome::Refused, None) => self.refused_as_by_json += 1,
-            (Outcome::Refused, Some(_)) => self.refused_only_here += 1,
+            (Some(got), Some(json)) if got == json => self.as_json += 1,
+            (None, None) => self.refused_as_by_json += 1,
+            (None, Some(_)) => self.refused_only_here += 1,
             _ => panic!(
                 "seed {seed}: {text} is {outcome:?}, and by serde_json {json:?}\nfrom {:?}\nto {:?}",
                 sent.0,
@@ -61,30 +49,25 @@ impl Counts {
 
     /// Fails if the generator has missed an outcome, or if more than a few messages that serde_json reads were refused.
     #[track_caller]
-    fn check_all(&self, has_positions: bool) {
+    fn check_all(&self) {
         assert!(self.as_json > 0 && self.refused_as_by_json > 0, "{self:?}");
-        assert_eq!(self.by_position > 0, has_positions, "{self:?}");
         assert!(self.refused_only_here * 50 < self.as_json, "{self:?}");
     }
 }
 
 /// Decodes the messages as the receiver of one lane does: each twice, as it remembers what it has found out.
-fn decode_all(messages: &[Sent], matching: Matching) -> Vec<Outcome> {
+fn decode_all(messages: &[Sent]) -> Vec<Outcome> {
     let (schema, received) = (SentSchema::default(), ReceivedType::default());
     let mut announced = 0;
     let mut decode = |sent: &Sent| {
         let described = Described::new(sent, &schema).unwrap();
-        assert!(!described.is_named());
+        assert!(!schema.is_named());
         let update = schema.log_from(announced);
         if !update.is_empty() {
             announced += update.len();
             received.announce(&update).unwrap();
         }
-        match received.decode_as::<Received>(&described.message, 0, matching) {
-            Ok(read) if read.renamed.is_some() => Outcome::ByPosition(read.value.0),
-            Ok(read) => Outcome::ByName(read.value.0),
-            Err(_) => Outcome::Refused,
-        }
+        received.decode(&described.message).ok().map(|Received(value)| value)
     };
     let first: Vec<_> = messages.iter().map(&mut decode).collect();
     assert_eq!(messages.iter().map(decode).collect::<Vec<_>>(), first, "{messages:?}");
@@ -95,68 +78,33 @@ fn decode_all(messages: &[Sent], matching: Matching) -> Vec<Outcome> {
 fn decode_named(sent: &Sent) -> Outcome {
     let schema = SentSchema::default();
     schema.switch_to_names();
-    let StoredMessage { schema, value } = StoredMessage::described_by(sent, &schema).unwrap();
-    let read = decode_by::<Received>(&schema, &value, Matching::NameOrPosition);
-    read.map_or(Outcome::Refused, |read| Outcome::ByName(read.value.0))
+    let stored = StoredMessage::described_by(sent, &schema).unwrap();
+    stored.read().ok().map(|Received(value)| value)
 }
 
 #[test]
 fn receivers_and_received_as_give_what_serde_json_gives() {
-    let [mut lenient, mut strict, mut named] = <[Counts; 3]>::default();
+    let [mut in_lane, mut alone, mut named] = <[Counts; 3]>::default();
     for seed in 0..PAIRS {
         let pair = Pair::new(seed, 6);
         RECEIVED.set(pair.received);
-        let by_name = decode_all(&pair.messages, Matching::Name);
-        let by_default = decode_all(&pair.messages, Matching::NameOrPosition);
-        for ((sent, by_name), by_default) in pair.messages.iter().zip(by_name).zip(by_default) {
-            strict.check(&by_name, sent, false, seed);
-            lenient.check(&by_default, sent, pair.may_match_by_position, seed);
-            named.check(&decode_named(sent), sent, false, seed);
-            let tested = received_as(sent).ok().map(|Received(value)| Outcome::ByName(value));
+        for (sent, outcome) in pair.messages.iter().zip(decode_all(&pair.messages)) {
+            in_lane.check(&outcome, sent, seed);
+            named.check(&decode_named(sent), sent, seed);
+
             // Later messages of a lane may be read with more knowledge, as of the elements of an empty list.
-            let first = decode_all(std::slice::from_ref(sent), Matching::NameOrPosition).pop();
-            assert_eq!(
-                tested,
-                first.filter(|first| matches!(first, Outcome::ByName(_))),
-                "seed {seed}"
-            );
-            strict.check(&tested.unwrap_or(by_name), sent, false, seed);
+            let tested = received_as(sent).ok().map(|Received(value)| value);
+            alone.check(&tested, sent, seed);
+            assert_eq!(decode_all(std::slice::from_ref(sent)), [tested], "seed {seed}");
         }
     }
-    lenient.check_all(true);
-    strict.check_all(false);
-    named.check_all(false);
-}
-
-/// The outcomes of the messages of one way, at the node that decodes them.
-struct Outcomes<'a> {
-    node: &'a Node,
-    channel: Namespace,
-    all: Vec<Outcome>,
-    by_position: u64,
-}
-
-impl<'a> Outcomes<'a> {
-    fn new(node: &'a Node, channel: &str) -> Self {
-        Self { node, channel: Namespace::new(channel).unwrap(), all: Vec::new(), by_position: 0 }
-    }
-
-    fn push(&mut self, got: Option<Value>) {
-        let matches = self.node.positional_matches().into_iter();
-        let here = matches.filter(|found| found.channel.as_ref() == Some(&self.channel));
-        let before =
-            std::mem::replace(&mut self.by_position, here.map(|found| found.messages).sum());
-        let outcome = if self.by_position > before {
-            Outcome::ByPosition
-        } else {
-            Outcome::ByName
-        };
-        self.all.push(got.map_or(Outcome::Refused, outcome));
+    for counts in [in_lane, alone, named] {
+        counts.check_all();
     }
 }
 
-async fn messages<'a>(from: &Node, to: &'a Node, name: &str, pair: &Pair) -> Outcomes<'a> {
-    let mut outcomes = Outcomes::new(to, name);
+async fn messages(from: &Node, to: &Node, name: &str, pair: &Pair) -> Vec<Outcome> {
+    let mut outcomes = Vec::new();
     let mut receiver = to.receiver::<Received>(name).await.unwrap();
     let sender = from.sender::<Sent>(name).await.unwrap();
     for sent in &pair.messages {
@@ -166,8 +114,8 @@ async fn messages<'a>(from: &Node, to: &'a Node, name: &str, pair: &Pair) -> Out
     outcomes
 }
 
-async fn requests<'a>(from: &Node, to: &'a Node, name: &str, pair: &Pair) -> Outcomes<'a> {
-    let mut outcomes = Outcomes::new(to, &format!("{}{name}", Namespace::SERVICE));
+async fn requests(from: &Node, to: &Node, name: &str, pair: &Pair) -> Vec<Outcome> {
+    let mut outcomes = Vec::new();
     let _server = to.serve(name, |Received(got)| async move { got }).await.unwrap();
     let client: Client<Sent, Value> = from.client(name).await.unwrap();
     for sent in &pair.messages {
@@ -177,8 +125,8 @@ async fn requests<'a>(from: &Node, to: &'a Node, name: &str, pair: &Pair) -> Out
     outcomes
 }
 
-async fn answers<'a>(from: &Node, to: &'a Node, name: &str, pair: &Pair) -> Outcomes<'a> {
-    let mut outcomes = Outcomes::new(to, &format!("{}{name}", Namespace::SERVICE));
+async fn answers(from: &Node, to: &Node, name: &str, pair: &Pair) -> Vec<Outcome> {
+    let mut outcomes = Vec::new();
     let all = pair.messages.clone();
     let _server = from
         .serve(name, move |at: usize| std::future::ready(all[at].clone()))
@@ -193,14 +141,13 @@ async fn answers<'a>(from: &Node, to: &'a Node, name: &str, pair: &Pair) -> Outc
     outcomes
 }
 
-async fn jobs<'a>(from: &Node, to: &'a Node, name: &str, pair: &Pair) -> Outcomes<'a> {
-    let mut outcomes = Outcomes::new(to, name);
+async fn jobs(from: &Node, to: &Node, name: &str, pair: &Pair) -> Vec<Outcome> {
+    let mut outcomes = Vec::new();
     let mut worker = to.worker::<Received>(name).await.unwrap();
-    let queue = from.queue_sender(name).unwrap();
-    for (id, sent) in (0..).map(JobId).zip(&pair.messages) {
+    let queue = lender(from, name);
+    for (id, sent) in (0..).zip(&pair.messages) {
         assert!(soon("room", queue.has_room()).await);
-        let message = StoredMessage::new(sent).unwrap();
-        queue.send(QueuedJob { id, attempts: 0, headers: Headers::default(), message });
+        send(&queue, job(id, sent));
         let (mut got, mut ended) = (None, Vec::new());
         while ended.is_empty() {
             tokio::select! {
@@ -220,35 +167,24 @@ async fn jobs<'a>(from: &Node, to: &'a Node, name: &str, pair: &Pair) -> Outcome
 
 #[tokio::test(start_paused = true)]
 async fn messages_calls_and_queues_give_what_serde_json_gives() {
-    let [mut lenient, mut strict] = <[Counts; 2]>::default();
+    let mut counts = Counts::default();
     for seed in PAIRS..PAIRS + PAIRS_ON_NODES {
         let pair = Pair::new(seed, 5);
         RECEIVED.set(pair.received);
         SentSchema::forget_types_with(ROOT);
-        let (capture, _guard) = Capture::start();
-        let (_network, [a, b, c]) = three().await;
-        for (to, matching, counts) in
-            [(&b, Matching::NameOrPosition, &mut lenient), (&c, Matching::Name, &mut strict)]
-        {
-            let expected = decode_all(&pair.messages, matching);
-            for (outcome, sent) in expected.iter().zip(&pair.messages) {
-                counts.check(outcome, sent, pair.may_match_by_position, seed);
-            }
-            for from in [&a, to] {
-                let name = |way| format!("{way} from {} to {}", from.id(), to.id());
-                for Outcomes { channel, all, by_position, .. } in [
-                    messages(from, to, &name("messages"), &pair).await,
-                    requests(from, to, &name("requests"), &pair).await,
-                    answers(from, to, &name("answers"), &pair).await,
-                    jobs(from, to, &name("jobs"), &pair).await,
-                ] {
-                    assert_eq!(all, expected, "seed {seed}: {channel}");
-                    let warnings = capture.lines(&channel.to_string(), WARNING, ["why"]);
-                    assert_eq!(warnings.is_empty(), by_position == 0, "seed {seed}: {channel}");
-                }
-            }
+        let expected = decode_all(&pair.messages);
+        for (outcome, sent) in expected.iter().zip(&pair.messages) {
+            counts.check(outcome, sent, seed);
+        }
+
+        let (_network, a, b) = two().await;
+        for from in [&a, &b] {
+            let name = |way| format!("{way} from {}", from.id());
+            assert_eq!(messages(from, &b, &name("messages"), &pair).await, expected, "seed {seed}");
+            assert_eq!(requests(from, &b, &name("requests"), &pair).await, expected, "seed {seed}");
+            assert_eq!(answers(from, &b, &name("answers"), &pair).await, expected, "seed {seed}");
+            assert_eq!(jobs(from, &b, &name("jobs"), &pair).await, expected, "seed {seed}");
         }
     }
-    lenient.check_all(true);
-    strict.check_all(false);
+    counts.check_all();
 }

@@ -13,20 +13,16 @@ const NAMES: [&str; 16] =
 pub(super) struct Pair {
     pub(super) received: &'static Type,
     pub(super) messages: Vec<Sent>,
-    /// A field was both removed and added, or a struct has become a tuple.
-    pub(super) may_match_by_position: bool,
 }
 
 struct Generator {
     random: Rng,
-    has_removed: bool,
-    has_added: bool,
 }
 
 impl Pair {
     pub(super) fn new(seed: u64, messages: usize) -> Self {
         let random = Rng::with_seed(seed);
-        let mut generator = Generator { random, has_removed: false, has_added: false };
+        let mut generator = Generator { random };
         let sent = loop {
             let (sent, mut all) = (Type::Struct(ROOT, generator.fields(3)), Vec::new());
             sent.collect(&mut all);
@@ -39,7 +35,6 @@ impl Pair {
         Self {
             received: Box::leak(Box::new(received)),
             messages: (0..messages).map(|_| Sent(sent, generator.value(sent))).collect(),
-            may_match_by_position: generator.has_removed && generator.has_added,
         }
     }
 }
@@ -136,7 +131,6 @@ impl Generator {
             }
             Type::Struct(name, _) if *name != ROOT && self.one_in(8) => *name = "Other",
             Type::Struct(name, fields) if *name != ROOT && self.one_in(8) => {
-                (self.has_removed, self.has_added) = (true, true);
                 *of = Type::Tuple(fields.iter().map(|field| field.of.clone()).collect());
             }
             Type::Struct(_, fields) => self.change_members(fields, true),
@@ -159,32 +153,25 @@ impl Generator {
         let unused: Vec<_> = NAMES[4..].iter().copied().filter(|name| !is_used(*name)).collect();
         let name = self.random.choice(unused).unwrap();
         let (at, has_default) = (self.random.usize(..members.len()), !self.one_in(4));
-        let (removes, adds) = match self.random.u8(..6) {
+        match self.random.u8(..6) {
             0 if members.len() > 1 => {
                 members.remove(at);
-                (true, false)
             }
             0 | 1 => {
                 let of = if are_fields { self.leaf() } else { self.content(0) };
                 let at = self.random.usize(..=members.len());
                 members.insert(at, Member { has_default, ..member(name, of) });
-                (false, true)
             }
             2 => {
                 self.random.shuffle(members);
-                (false, false)
             }
             3 if members[at].alias.is_none() => {
                 members[at].alias = Some(std::mem::replace(&mut members[at].name, name));
-                (false, false)
             }
             _ => {
                 members[at] = Member { has_default, ..member(name, members[at].of.clone()) };
-                (true, true)
             }
-        };
-        self.has_removed |= are_fields && removes;
-        self.has_added |= are_fields && adds;
+        }
     }
 }
 

@@ -62,7 +62,6 @@ async fn a_node_answers_with_any_number_of_types() {
     let (sender, mut receiver) = a.channel::<u8>();
     soon("a call", client.call(sender)).await.unwrap().send(7).await.unwrap();
     assert_eq!(soon("recv", receiver.recv()).await, Ok(Some(7)));
-    assert_eq!(a.positional_matches(), []);
 }
 
 #[tokio::test(start_paused = true)]
@@ -93,7 +92,6 @@ async fn a_channel_carries_any_number_of_types_also_to_a_second_receiver() {
         for _ in 0..22 {
             assert_eq!(soon("recv", second.recv()).await, Ok(Some(transfer())), "{name}");
         }
-        assert_eq!(to.positional_matches(), []);
     }
 }
 

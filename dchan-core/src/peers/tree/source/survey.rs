@@ -10,7 +10,7 @@ use crate::{
     link::Outbox,
     peers::{OutLane, OutLaneState},
     tree::{Load, NodeLoad},
-    wire::{Features, ReceiverKind},
+    wire::ReceiverKind,
 };
 
 /// The nodes that have receivers for the broadcasts.
@@ -70,7 +70,7 @@ impl Survey {
 /// The connection to the node of a lane, if that node could follow a stream in it.
 fn outbox_for_stream(lane: &OutLane) -> Option<Arc<Outbox>> {
     let peer = lane.peer().filter(|peer| peer.is_heard())?;
-    peer.direct_outbox().filter(|outbox| outbox.features().has(Features::TREE))
+    peer.direct_outbox()
 }
 
 /// Returns whether a lane's receiver may miss broadcasts, and the offset that the lane needs next. `None` if the lane

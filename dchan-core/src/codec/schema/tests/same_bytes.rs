@@ -1,4 +1,4 @@
-//! What earlier versions have taken goes on working: they compare kinds and positions.
+//! Types that postcard writes alike, and whose values must not be mistaken for each other.
 
 use serde::de::{DeserializeSeed, EnumAccess, VariantAccess, Visitor};
 
@@ -13,59 +13,38 @@ types! {
     struct Replaced { id: u64, #[serde(default)] price: u32, count: u32 }
 }
 
-fn renamed<A: Serialize, B: DeserializeOwned>(value: &A) -> (B, Option<String>) {
-    let (mut sent, received) = (Sent::default(), ReceivedType::default());
-    let message = sent.send(value);
-    received.announce(&message.update).unwrap();
-    let Decoded { value, renamed } = received.decode(&message.bytes).unwrap();
-    (value, renamed)
+#[test]
+fn a_renamed_field_needs_an_alias() {
+    let why = fails::<_, Remark>(old(1));
+    assert!(why.contains("missing field `number`") && why.contains("#[serde(alias)]"), "{why}");
+    gives(&[old(1)], &[Renamed { id: 1, remark: "tea".into(), count: 300 }]);
 }
 
 #[test]
-fn renamed_fields_are_read_by_position_and_told() {
-    let (got, told) = renamed::<_, Remark>(&old(1));
-    assert_eq!(got, Remark { number: 1, remark: "tea".into(), count: 300 });
-    let expected =
-        "`Old` has the fields (number, remark, count) here, and `Old` (id, note, count) there";
-    assert_eq!(told.unwrap(), expected);
-    // By name, the text would be lost without an error.
-    let (got, told) = renamed::<_, Lost>(&old(1));
-    assert_eq!((got.remark.as_str(), told.is_some()), ("tea", true));
-    assert_eq!(renamed::<_, Renamed>(&old(1)).1, None);
-    assert_eq!(renamed::<_, Old>(&old(1)).1, None);
+fn a_new_field_does_not_get_the_value_of_the_one_in_its_place() {
+    gives(&[old(1)], &[Lost { id: 1, remark: String::new(), count: 300 }]);
+    gives(&[old(1)], &[Replaced { id: 1, price: 0, count: 300 }]);
 }
 
 #[test]
-fn a_new_field_in_the_place_of_another_one_is_no_new_name() {
-    let (got, told) = renamed::<_, Replaced>(&old(1));
-    assert_eq!((got, told), (Replaced { id: 1, price: 0, count: 300 }, None));
+fn structs_are_no_tuples_and_maps_are_no_lists() {
+    fails::<_, (u64, String, u32)>(old(1));
+    fails::<_, Old>((1u64, "tea", 300u32));
+    fails::<_, Vec<(String, u8)>>(BTreeMap::from([("a", 1u8)]));
+    fails::<_, BTreeMap<String, u8>>(vec![("a", 1u8)]);
 }
 
 #[test]
-fn structs_tuples_and_lists_of_pairs_that_postcard_writes_alike_fit() {
-    gives(&[old(1)], &[(1u64, "tea".to_string(), 300u32)]);
-    gives(&[(1u64, "tea", 300u32)], &[old(1)]);
-    gives(&[BTreeMap::from([("a", 1u8)])], &[vec![("a".to_string(), 1u8)]]);
-    gives(&[vec![("a", 1u8)]], &[BTreeMap::from([("a".to_string(), 1u8)])]);
-}
-
-#[test]
-fn parts_may_be_grouped_in_another_way() {
+fn parts_that_are_grouped_in_another_way_do_not_fit() {
     types! {
         struct Id { id: u64 }
         struct Point { x: u8, y: u8 }
-        #[serde(rename = "Point")]
-        struct Turned { y: u8, x: u8 }
     }
-    gives(&[7u8], &[(7u8,)]);
-    gives(&[((), (Some(7u8),))], &[Some(7u8)]);
-    gives(&[Id { id: 7 }], &[7u64]);
-    gives(&[7u64], &[Id { id: 7 }]);
-    gives(&[vec![(1u8, (2u8, "x"))]], &[vec![(1u8, 2u8, "x".to_string())]]);
-    gives(&[(1u8, 2u8, 3u8, ())], &[(1u8, Point { x: 2, y: 3 })]);
-    assert!(renamed::<_, u64>(&Id { id: 7 }).1.is_some());
-    fails::<_, (u8, i8, u8)>((1u8, (2u8, 3u8)));
-    fails::<_, (u8, u8, Turned)>(((1u8, 2u8), Point { x: 3, y: 4 }));
+    fails::<_, (u8,)>(7u8);
+    fails::<_, u64>(Id { id: 7 });
+    fails::<_, Id>(7u64);
+    fails::<_, (u8, u8, String)>((1u8, (2u8, "x")));
+    fails::<_, (u8, Point)>((1u8, 2u8, 3u8));
 }
 
 /// Some bytes are a text, and some are not: neither hides the others.
@@ -109,26 +88,29 @@ fn all_of_a_message_is_compared() {
             #[serde(rename = "a_name_that_has_more_than_sixty_four_bytes_and_differs_only_at_its_end_1")] one: u8,
             #[serde(rename = "a_name_that_has_more_than_sixty_four_bytes_and_differs_only_at_its_end_2")] two: u8,
         }
+        #[serde(rename = "Long")]
+        struct Turned {
+            #[serde(rename = "a_name_that_has_more_than_sixty_four_bytes_and_differs_only_at_its_end_2")] two: u8,
+            #[serde(rename = "a_name_that_has_more_than_sixty_four_bytes_and_differs_only_at_its_end_1")] one: u8,
+        }
     }
     let statuses = [vec![Status::Open; 20], vec![Status::Declined]].concat();
-    fails::<_, (Remark, Vec<Moved>)>((old(1), statuses));
-    let (_, told) = renamed::<_, (Remark, Long)>(&(old(1), Long { one: 1, two: 2 }));
-    assert!(told.is_some_and(|told| !told.contains("Long")));
-    let rare = [vec![None; 20], vec![Some(old(1))]].concat();
-    assert!(renamed::<_, Vec<Option<Remark>>>(&rare).1.is_some());
+    gives(&[statuses], &[[vec![Moved::Open; 20], vec![Moved::Declined]].concat()]);
+    gives(&[Long { one: 1, two: 2 }], &[Turned { one: 1, two: 2 }]);
+    fails::<_, Vec<Option<Remark>>>([vec![None; 20], vec![Some(old(1))]].concat());
 }
 
 #[test]
 fn structs_with_other_names_need_a_field_in_common() {
     types! {
         struct Deposit { account: u32, amount: u32 }
-        struct Withdrawal { user: u32, cents: u32 }
-        struct Payment { account: u32, cents: u32 }
+        struct Withdrawal { user: Option<u32>, cents: Option<u32> }
+        struct Payment { account: u32, cents: Option<u32> }
     }
     let deposit = Deposit { account: 1, amount: 5 };
     fails::<_, Withdrawal>(&deposit);
     fails::<_, Vec<Withdrawal>>(vec![&deposit]);
-    assert_eq!(renamed::<_, Payment>(&deposit).0, Payment { account: 1, cents: 5 });
+    gives(&[deposit], &[Payment { account: 1, cents: None }]);
 }
 
 #[test]
@@ -158,9 +140,8 @@ fn an_alias_hides_no_moved_field() {
         struct Adc { #[serde(alias = "a")] x: u8, d: u8, c: u8 }
     }
     let sent = Abc { a: 1, b: 2, c: 3 };
-    assert_eq!(renamed(&sent), (Acd { a: 1, c: 3, d: 0 }, None));
-    let (got, told) = renamed::<_, Adc>(&sent);
-    assert_eq!((got, told.is_some()), (Adc { x: 1, d: 2, c: 3 }, true));
+    fails::<_, Adc>(&sent);
+    gives(&[sent], &[Acd { a: 1, c: 3, d: 0 }]);
 }
 
 /// Identifies its variant by a value that is no enum: by its name or number, or with `BY_NUMBER` by its number only.
