@@ -233,8 +233,8 @@ impl<T: Send + 'static> Job<T> {
     ///
     /// This method is cancel safe.
     pub fn cancelled(&self) -> impl Future<Output = ()> + Send + use<T> {
-        // Only the jobs of queues can be cancelled. A cancellation names one loan (one hand-out of a job to a worker), by
-        // the job's id and the loan's stamp.
+        // Only the jobs of queues can be cancelled. A cancellation names one loan (one hand-out of a job to a worker),
+        // by the job's id and the loan's stamp.
         let stamp = self.meta.as_ref().and_then(|meta| Some(meta.loan?.stamp));
         let watched = stamp.and_then(|stamp| {
             let loan = (self.id, stamp);

@@ -95,7 +95,7 @@ impl From<WriteError> for EncodeError {
             SerializerError::SeqLengthUnknown => {
                 Self::NeedsNames("it has a list or map of unknown length")
             }
-            // postcard gets only primitive values from this module, and `collect_str` is the only other call that fails.
+            // postcard gets only primitive values from this module, so only `collect_str` is left to fail.
             _ => Self::Display,
         }
     }

@@ -182,8 +182,8 @@ macro_rules! primitives {
     };
 }
 
-/// Like `primitives`, for wide integers. postcard would write their bytes one by one, and the buffer of a lane checks its
-/// space for each write. So these methods write all bytes at once.
+/// Like `primitives`, for wide integers. postcard would write their bytes one by one, and the buffer of a lane checks
+/// its space for each write. So these methods write all bytes at once.
 macro_rules! varints {
     ($($name:ident($value:ident: $type:ty) => $leaf:ident, $varint:ident($unsigned:expr);)*) => {
         $(

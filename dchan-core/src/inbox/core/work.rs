@@ -85,7 +85,7 @@ pub(crate) struct Arrived {
     pub(crate) body: JobBody,
     /// The sender is in this process, and has kept no copy of the message.
     pub(crate) is_local: bool,
-    /// The type that the sending node has announced. `None` if it is known to fit, or was not announced.
+    /// The type that the sending node has announced. `None` if it is known to fit, or the job is a value.
     pub(crate) announced_type: Option<Arc<AnnouncedType>>,
 }
 

@@ -226,7 +226,7 @@ impl Window {
         self.enqueue_if_short_of_slots(id);
     }
 
-    /// Ages the unused slots and the large messages by one heartbeat, and queues the lanes that lack credit.
+    /// Ages the large messages by one heartbeat, and queues the lanes that lack credit.
     pub(crate) fn on_heartbeat(&mut self) {
         self.large.age(self.largest);
         self.on_server_heartbeat();

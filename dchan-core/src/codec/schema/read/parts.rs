@@ -1,7 +1,7 @@
 //! Reads the contents of lists, maps and structs.
 //!
-//! `read_items` and `read_entries` enter a level of nesting and do not leave it. Instead, whoever reads several values in a
-//! row, as `List` and `Map` do, restores the depth after each of them.
+//! `read_items` and `read_entries` enter a level of nesting and do not leave it. Instead, whoever reads several values
+//! in a row, as `List` and `Map` do, restores the depth after each of them.
 
 use serde::{
     Deserialize,

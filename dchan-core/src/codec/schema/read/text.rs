@@ -81,8 +81,8 @@ impl<'de> Value<'_, 'de> {
     }
 
     /// Decides whether a type with two forms gets this value as its text form, which requires that the value is a
-    /// string. [`Mode::NotingTexts`] only notes that it has met such a string, so that the message can be read again if it
-    /// fails.
+    /// string. [`Mode::NotingTexts`] only notes that it has met such a string, so that the message can be read again
+    /// if it fails.
     pub(super) fn offers_text(&self) -> bool {
         let is_text = match self.part {
             Part::Leaf(leaf) => leaf == Leaf::Str,

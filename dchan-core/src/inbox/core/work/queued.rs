@@ -1,7 +1,6 @@
 //! Tracks a worker's jobs that the leader of the queues has lent, because the next leader asks for them (protocol rule
 //! 59).
 //!
-//!
 //! A *fence* is a number that is higher for each later leader, and a job carries that of its leader. A process begins
 //! no job whose fence is below the highest one that it has seen. A *stamp* tells apart jobs, or attempts of one job,
 //! that have the same id.
