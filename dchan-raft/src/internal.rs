@@ -3,8 +3,8 @@
 pub use crate::{
     group::{
         Annotate, Blobs, DIR_NAME, Deposed, DiskSpeed, FoundError, Frozen, Group, GroupConfig,
-        LINEAGE_TAG, MAX_ENTRY, MEMBER_TAG, PinnedBlobs, Replica, ReplicaState, SeqMap,
-        StateMachine, Status, StoppedReplica, Term, VersionError,
+        MAX_ENTRY, MEMBER_TAG, PinnedBlobs, Replica, ReplicaState, SeqMap, StateMachine, Status,
+        StoppedReplica, Term,
     },
     membership::{check_before_start, is_log_erased},
 };

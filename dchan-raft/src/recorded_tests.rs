@@ -1,36 +1,24 @@
-//! The bytes that the first release (commit d53dd5f) stores and sends. They were recorded by compiling this file there, with
-//! empty strings for the bytes.
+//! The bytes that the membership stores, as the first release (commit d53dd5f) has written them.
 //!
-//! A test that fails here means that this version cannot read the data or the messages of that one, or the other way round.
-//! Correct the code, not the bytes. If a type of openraft has changed, define a type of our own for what is stored and sent.
+//! A test that fails here means that this version cannot read the data of earlier ones. Correct the code, not the bytes.
+//! If a type of openraft has changed, define a type of our own for what is stored.
 
 use std::{collections::BTreeSet, fmt::Debug, fs, sync::Arc};
 
 use bytes::Bytes;
 use dchan_core::{
-    Addr, Boot, Change, ClusterId, Incarnation, Namespace, NodeEntry, NodeId, ReceiverId, Version,
+    Addr, Boot, Change, ClusterId, Incarnation, Namespace, NodeEntry, NodeId, ReceiverId,
 };
-use openraft::{
-    BasicNode, EntryPayload, Membership,
-    raft::{
-        AppendEntriesRequest, SnapshotResponse, TransferLeaderError, TransferLeaderRequest,
-        VoteResponse,
-    },
-    vote::leader_id_std::CommittedLeaderId,
-};
+use openraft::{BasicNode, EntryPayload, Membership, vote::leader_id_std::CommittedLeaderId};
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{
     DataDir, Writes,
-    network::{
-        ClusterStatus, Envelope, LeaseStatus, ProcessInstance, Request, Response, SnapshotChunk,
-    },
     storage::{self, ReplicatedState, Store, checksum, watermark},
     telemetry::Telemetry,
     types::{
-        Command, CommandId, Entry, InitialCluster, LogId, SnapshotMeta, StoredMembership,
-        TypeConfig, Vote, decode, encode,
-        wire::{AppendEntriesResponse, VoteRequest},
+        Command, CommandId, Entry, InitialCluster, LogId, SnapshotMeta, StoredMembership, Vote,
+        decode, encode,
     },
 };
 
@@ -171,138 +159,6 @@ fn records_of_the_database() {
         hex(&checksum::append(b"vote", encode(&vote()).unwrap().into())),
         "ac020190e4d0b287d3aeeefe01012e46bd66"
     );
-}
-
-#[test]
-fn requests() {
-    let request = |request, recorded| {
-        differs(Envelope { cluster: Some(initial_cluster().cluster), request }, recorded)
-    };
-    let append = |entries| AppendEntriesRequest::<TypeConfig> {
-        vote: vote(),
-        prev_log_id: Some(id(399)),
-        entries,
-        leader_commit: Some(id(398)),
-    };
-    let entry = Entry { log_id: id(400), payload: EntryPayload::Normal(command()) };
-    let data = Bytes::from_static(b"piece");
-    let chunk = SnapshotChunk { vote: vote(), meta: meta(), total: 900, offset: 300, data };
-    let forced = VoteRequest { leadership_transfer: true, ..VoteRequest::new(vote(), None) };
-    assert_same([
-        differs(Envelope { cluster: None, request: Request::Status }, "0000"),
-        request(Request::Status, "01ef9bafcdf8acd19181deb7de9af1d9a2a30200"),
-        request(
-            Request::Bootstrap(initial_cluster()),
-            "01ef9bafcdf8acd19181deb7de9af1d9a2a30201ef9bafcdf8acd19181deb7de9af1d9a2a302030d31302e302e302e313a37303031010d31302e302e302e323a37303031020d31302e302e302e333a3730303103",
-        ),
-        request(
-            Request::Append(append(Vec::new())),
-            "01ef9bafcdf8acd19181deb7de9af1d9a2a30202ac020190e4d0b287d3aeeefe010101ac028f030001ac028e03",
-        ),
-        request(
-            Request::Append(append(vec![entry])),
-            "01ef9bafcdf8acd19181deb7de9af1d9a2a30202ac020190e4d0b287d3aeeefe010101ac028f0301ac0290030101bcdaf87802053c0400010d31302e302e302e313a37303031bcdaf8780201047261636b016102066f7264657273bcdaf878010103066f7264657273bcdaf8780201020901ac028e03",
-        ),
-        request(
-            Request::Vote(VoteRequest::new(Vote::new(301, 2), Some(id(400)))),
-            "01ef9bafcdf8acd19181deb7de9af1d9a2a30203ad0201020001ac02900300",
-        ),
-        request(
-            Request::Vote(forced),
-            "01ef9bafcdf8acd19181deb7de9af1d9a2a30203ac020190e4d0b287d3aeeefe01010001",
-        ),
-        request(
-            Request::PreVote(VoteRequest::new(Vote::new(301, 2), Some(id(400)))),
-            "01ef9bafcdf8acd19181deb7de9af1d9a2a30204ad0201020001ac02900300",
-        ),
-        request(
-            Request::Snapshot(chunk),
-            "01ef9bafcdf8acd19181deb7de9af1d9a2a30205ac020190e4d0b287d3aeeefe010101ac02900301ac0201010301020303010d31302e302e302e313a37303031020d31302e302e302e323a37303031030d31302e302e302e333a37303031008407ac02057069656365",
-        ),
-        request(
-            Request::TransferLeader(TransferLeaderRequest::new(vote(), 2, Some(id(400)))),
-            "01ef9bafcdf8acd19181deb7de9af1d9a2a30206ac020190e4d0b287d3aeeefe01010201ac029003",
-        ),
-        request(
-            Request::Propose(command()),
-            "01ef9bafcdf8acd19181deb7de9af1d9a2a3020701bcdaf87802053c0400010d31302e302e302e313a37303031bcdaf8780201047261636b016102066f7264657273bcdaf878010103066f7264657273bcdaf87802010209",
-        ),
-        request(
-            Request::Join { addr: addr(9) },
-            "01ef9bafcdf8acd19181deb7de9af1d9a2a302080d31302e302e302e393a37303031",
-        ),
-        request(
-            Request::RenewLease(ProcessInstance { boot: Boot(300), incarnation: Incarnation(2) }),
-            "01ef9bafcdf8acd19181deb7de9af1d9a2a30209ac0202",
-        ),
-        request(Request::Leave, "01ef9bafcdf8acd19181deb7de9af1d9a2a3020a"),
-    ]);
-}
-
-#[test]
-fn responses() {
-    let cluster = initial_cluster().cluster;
-    let member = |initial| Response::Status(ClusterStatus::Joined { cluster, initial });
-    let changed = TransferLeaderError::VoteChanged { expected: vote(), actual: Vote::new(301, 2) };
-    let behind = TransferLeaderError::LogNotFlushed { expected: Some(id(400)), actual: None };
-    let registered = Some(ProcessInstance { boot: Boot(300), incarnation: Incarnation(2) });
-    let leased = LeaseStatus {
-        version: Version(500),
-        registered,
-        replication_addr: Some(addr(9).to_string()),
-    };
-    let unknown = LeaseStatus { version: Version(500), registered: None, replication_addr: None };
-    assert_same([
-        differs(
-            Response::Status(ClusterStatus::NotJoined { founders: vec![addr(1), addr(2)] }),
-            "0000020d31302e302e302e313a373030310d31302e302e302e323a37303031",
-        ),
-        differs(member(None), "0001ef9bafcdf8acd19181deb7de9af1d9a2a30200"),
-        differs(
-            member(Some(initial_cluster())),
-            "0001ef9bafcdf8acd19181deb7de9af1d9a2a30201ef9bafcdf8acd19181deb7de9af1d9a2a302030d31302e302e302e313a37303031010d31302e302e302e323a37303031020d31302e302e302e333a3730303103",
-        ),
-        differs(
-            Response::Accepted(initial_cluster()),
-            "01ef9bafcdf8acd19181deb7de9af1d9a2a302030d31302e302e302e313a37303031010d31302e302e302e323a37303031020d31302e302e302e333a3730303103",
-        ),
-        differs(Response::Append(AppendEntriesResponse::Success), "0200"),
-        differs(
-            Response::Append(AppendEntriesResponse::PartialSuccess(Some(id(5)))),
-            "020101ac0205",
-        ),
-        differs(Response::Append(AppendEntriesResponse::Conflict), "0202"),
-        differs(
-            Response::Append(AppendEntriesResponse::HigherVote(vote())),
-            "0203ac020190e4d0b287d3aeeefe0101",
-        ),
-        differs(
-            Response::Vote(VoteResponse::new(vote(), Some(id(400)), true)),
-            "03ac020190e4d0b287d3aeeefe01010101ac029003",
-        ),
-        differs(Response::NextChunk, "04"),
-        differs(
-            Response::SnapshotInstalled(SnapshotResponse::new(vote())),
-            "05ac020190e4d0b287d3aeeefe0101",
-        ),
-        differs(Response::TransferLeader(Ok(())), "0600"),
-        differs(
-            Response::TransferLeader(Err(changed)),
-            "060100ac020190e4d0b287d3aeeefe0101ad02010200",
-        ),
-        differs(Response::TransferLeader(Err(behind)), "06010101ac02900300"),
-        differs(Response::Committed(Version(500)), "07f403"),
-        differs(Response::Lease(leased), "08f40301ac0202010d31302e302e302e393a37303031"),
-        differs(Response::Lease(unknown), "08f4030000"),
-        differs(Response::Done, "09"),
-        differs(Response::NotLeader(None), "0a00"),
-        differs(
-            Response::NotLeader(Some((NodeId(7), addr(7)))),
-            "0a01070d31302e302e302e373a37303031",
-        ),
-        differs(Response::Retry, "0b"),
-        differs(Response::Refused("no".into()), "0c026e6f"),
-    ]);
 }
 
 #[tokio::test]

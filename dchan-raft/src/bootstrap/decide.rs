@@ -249,22 +249,12 @@ mod tests {
 
     fn not_joined(id: u64) -> Result<FounderStatus, ProbeError> {
         let status = ClusterStatus::NotJoined { founders: founders() };
-        Ok(FounderStatus {
-            id: NodeId(id),
-            status,
-            serves_views: true,
-            standing: Standing::Unknown,
-        })
+        Ok(FounderStatus { id: NodeId(id), status, standing: Standing::Unknown })
     }
 
     fn joined(id: u64, initial: Option<InitialCluster>) -> Result<FounderStatus, ProbeError> {
         let status = ClusterStatus::Joined { cluster: ClusterId(9), initial };
-        Ok(FounderStatus {
-            id: NodeId(id),
-            status,
-            serves_views: true,
-            standing: Standing::Unknown,
-        })
+        Ok(FounderStatus { id: NodeId(id), status, standing: Standing::Unknown })
     }
 
     fn initial_cluster(ids: [u64; 3]) -> InitialCluster {
@@ -310,12 +300,7 @@ mod tests {
     fn of_two_clusters_a_node_joins_only_that_of_a_majority() {
         let second = || {
             let status = ClusterStatus::Joined { cluster: ClusterId(8), initial: None };
-            Ok(FounderStatus {
-                id: NodeId(1),
-                status,
-                serves_views: true,
-                standing: Standing::Doubtful,
-            })
+            Ok(FounderStatus { id: NodeId(1), status, standing: Standing::Doubtful })
         };
         let at = |port, probes: [_; 3]| {
             decide(

@@ -2,7 +2,7 @@
 
 use dchan_core::{Addr, ErrorKind, MembershipError, NodeId, RequestError};
 
-use crate::{state::Shared, storage::storage_error, telemetry::targets};
+use crate::{state::Shared, storage::storage_error};
 
 /// The maximum number of attempts to query an address if the connection breaks.
 const MAX_ATTEMPTS: u32 = 3;
@@ -37,7 +37,7 @@ async fn another_instance_runs_at(shared: &Shared, addr: &Addr) -> bool {
             // The same boot id means that this process was reached under another address.
             Ok(found) => return found.id == shared.me.id && found.boot != shared.me.boot,
             Err(RequestError::Unreachable { kind: ErrorKind::Broken, reason, .. }) => {
-                tracing::debug!(target: targets::BOOTSTRAP, %addr, reason, "the connection broke before the node said who it is");
+                tracing::debug!(%addr, reason, "the connection broke before the node said who it is");
             }
             Err(_) => return false,
         }

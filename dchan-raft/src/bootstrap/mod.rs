@@ -22,7 +22,7 @@ use crate::{
     network::{Request, Response},
     state::Shared,
     storage::{StoredCluster, storage_error},
-    telemetry::{LogBackoff, targets},
+    telemetry::LogBackoff,
     types::InitialCluster,
 };
 
@@ -52,7 +52,7 @@ pub(crate) async fn find_cluster(shared: &Shared) -> Result<StoredCluster, Membe
         let probes = probe_founders(shared).await;
         match decide(founders, &shared.me.addr, shared.me.id, &probes) {
             Decision::Join(cluster) => {
-                tracing::info!(target: targets::BOOTSTRAP, %cluster, "joins a cluster");
+                tracing::info!(%cluster, "joins a cluster");
                 let stored = shared.store.record_cluster(cluster).await.map_err(storage_error)?;
 
                 // A node that runs no Raft needs a founder of its own cluster to fetch the view from. The probes could
@@ -72,7 +72,6 @@ pub(crate) async fn find_cluster(shared: &Shared) -> Result<StoredCluster, Membe
             Decision::WaitForRestart(status) => {
                 if let Some(time) = conflict_log.due() {
                     tracing::warn!(
-                        target: targets::BOOTSTRAP,
                         reason = status.to_string(),
                         ?time,
                         "waits for a founder to be started with other settings"
@@ -84,9 +83,9 @@ pub(crate) async fn find_cluster(shared: &Shared) -> Result<StoredCluster, Membe
                 if let Some(time) = wait_log.due() {
                     let reason = status.to_string();
                     if time < SLOW_START_WARNING_DELAY {
-                        tracing::info!(target: targets::BOOTSTRAP, reason, "waits for the cluster");
+                        tracing::info!(reason, "waits for the cluster");
                     } else {
-                        tracing::warn!(target: targets::BOOTSTRAP, reason, ?time, "waits for the cluster");
+                        tracing::warn!(reason, ?time, "waits for the cluster");
                     }
                 }
                 shared.start_status.set(status);
@@ -107,7 +106,7 @@ pub(crate) fn warn_if_fewer_voters(shared: &Shared) {
     let voters = shared.voter_addrs();
     let founders = &shared.config.founders;
     if !voters.is_empty() && voters.len() < founders.len() {
-        tracing::warn!(target: targets::BOOTSTRAP, ?voters, ?founders, "fewer nodes have a vote than are named as founders");
+        tracing::warn!(?voters, ?founders, "fewer nodes have a vote than are named as founders");
     }
 }
 
@@ -123,7 +122,7 @@ async fn propose(
     let unique = (u128::from(shared.me.id.0) << 64) ^ u128::from(shared.me.boot.0);
     let cluster = ClusterId(random ^ unique);
 
-    tracing::info!(target: targets::BOOTSTRAP, %cluster, ?founders, "proposes an initial cluster");
+    tracing::info!(%cluster, ?founders, "proposes an initial cluster");
     let initial = InitialCluster { cluster, founders };
     shared.store.record_initial_cluster(initial).await.map_err(storage_error)
 }
@@ -156,10 +155,10 @@ async fn send_initial_cluster(shared: &Shared, initial: &InitialCluster) {
         match shared.peers.call(*id, addr, request, shared.config.times.request).await {
             Ok(Response::Accepted(accepted)) if accepted == *initial => {}
             Ok(response) => {
-                tracing::error!(target: targets::BOOTSTRAP, %addr, ?response, "a founder has accepted another initial cluster");
+                tracing::error!(%addr, ?response, "a founder has accepted another initial cluster");
             }
             Err(error) => {
-                tracing::info!(target: targets::BOOTSTRAP, %addr, %error, "a founder has not accepted the initial cluster yet");
+                tracing::info!(%addr, %error, "a founder has not accepted the initial cluster yet");
             }
         }
     });

@@ -2,7 +2,7 @@
 //!
 //! *The list* is the list of founders in this node's settings. The voters of a cluster may differ from it. The *initial
 //! founders* of a cluster are those that have formed it. A node that runs no Raft gets the view from a *source*: a
-//! founder of its cluster that *serves views*, as all do from release 0.3 on.
+//! founder of its cluster.
 
 use std::{fmt, time::Duration};
 
@@ -11,7 +11,7 @@ use futures::{StreamExt, future::join_all, stream::FuturesUnordered};
 
 use crate::{
     FounderError, MissingFounders,
-    network::{CallError, ClusterStatus, PeerStatus},
+    network::{CallError, ClusterStatus},
     state::Shared,
     types::{InitialCluster, PastVoters},
 };
@@ -27,8 +27,6 @@ const NEXT_FOUNDER_DELAY: Duration = Duration::from_millis(100);
 pub(super) struct FounderStatus {
     pub(super) id: NodeId,
     pub(super) status: ClusterStatus,
-    /// False for a node of release 0.2 or earlier.
-    pub(super) serves_views: bool,
     pub(super) standing: Standing,
 }
 
@@ -40,7 +38,7 @@ pub(super) enum Standing {
     /// No majority of the list has had a vote in the cluster, as far as the node knows. Either the list is ahead of the
     /// cluster, or this is a second cluster, which a founder has founded after it lost its directory.
     Doubtful,
-    /// The node has no cluster, is of release 0.3 or earlier, or the list uses other names than the cluster does.
+    /// The node has no cluster, or the list uses other names than the cluster does.
     Unknown,
 }
 
@@ -153,7 +151,7 @@ pub(super) fn missing_founders(probes: &ProbeResults) -> MissingFounders {
 
 /// Asks the other founders which cluster they belong to. A founder asks all of them, because it needs every response to
 /// form a cluster. Any other node asks them one after another, until it is sure of its cluster and has found a
-/// member that serves the view. If it has been in the cluster before, it also asks the voters that it knew then.
+/// member of it. If it has been in the cluster before, it also asks the voters that it knew then.
 pub(super) async fn probe_founders(shared: &Shared) -> ProbeResults {
     let mut others = shared.contacts();
     if shared.is_founder() {
@@ -190,7 +188,7 @@ pub(super) async fn probe_founders(shared: &Shared) -> ProbeResults {
     results
 }
 
-/// Whether a node without a cluster need not ask further founders: a member of a cluster serves the view, and a
+/// Whether a node without a cluster need not ask further founders: a member of a cluster has answered, and a
 /// majority of the node's list has founded that cluster or is in it.
 fn is_conclusive(shared: &Shared, probes: &ProbeResults) -> bool {
     if shared.peers.cluster().is_some() {
@@ -199,7 +197,7 @@ fn is_conclusive(shared: &Shared, probes: &ProbeResults) -> bool {
 
     let founders = &shared.config.founders;
     answered(probes).any(|founder| {
-        if !founder.serves_views || founder.cluster().is_none() {
+        if founder.cluster().is_none() {
             return false;
         }
         let members = answered(probes).filter(|other| other.cluster() == founder.cluster()).count();
@@ -213,9 +211,9 @@ pub(super) fn answered(probes: &ProbeResults) -> impl Iterator<Item = &FounderSt
     probes.iter().filter_map(|(_, probe)| probe.as_ref().ok())
 }
 
-/// Notes a founder as the first source of the view, if it is in this node's cluster and serves views.
+/// Notes a founder as the first source of the view, if it is in this node's cluster.
 pub(super) fn note_source(shared: &Shared, addr: &Addr, founder: &FounderStatus) {
-    if founder.serves_views && founder.is_in(shared.peers.cluster()) {
+    if founder.is_in(shared.peers.cluster()) {
         shared.state.watching.set_first_source(founder.id, addr.clone());
     }
 }
@@ -229,9 +227,8 @@ async fn probe_with_addr(shared: &Shared, addr: Addr) -> (Addr, Result<FounderSt
 /// Asks the node at a founder's address for its id, and which cluster it belongs to.
 async fn probe(shared: &Shared, addr: &Addr) -> Result<FounderStatus, ProbeError> {
     let PeerInfo { id, addr: advertised, .. } = identify(shared, addr).await?;
-    let PeerStatus { status, serves_views } =
-        shared.peers.status_of(id, addr, probe_timeout(shared)).await?;
-    let mut founder = FounderStatus { id, status, serves_views, standing: Standing::Unknown };
+    let status = shared.peers.status_of(id, addr, probe_timeout(shared)).await?;
+    let mut founder = FounderStatus { id, status, standing: Standing::Unknown };
 
     // The standing matters only while this node still has to choose its cluster.
     if founder.cluster().is_some() && shared.peers.cluster().is_none() {
@@ -257,11 +254,8 @@ async fn standing(
         return Ok(Standing::Established);
     }
 
-    // The profile has the cluster's present and past voters. A node of release 0.3 or earlier sends none.
-    let Some(profile) = shared.peers.profile_of(founder.id, addr, probe_timeout(shared)).await?
-    else {
-        return Ok(Standing::Unknown);
-    };
+    // The profile has the cluster's present and past voters.
+    let profile = shared.peers.profile_of(founder.id, addr, probe_timeout(shared)).await?;
     let PastVoters::Known(past) = &profile.past_voters else {
         return Ok(Standing::Established);
     };

@@ -6,18 +6,17 @@ use dchan_core::MembershipError;
 
 use super::{
     SLOW_START_WARNING_DELAY,
-    probe::{MAX_PAUSE, ProbeError, answered, majority_refusal, missing_founders, probe_founders},
+    probe::{MAX_PAUSE, ProbeError, majority_refusal, missing_founders, probe_founders},
 };
 use crate::{
     StartStatus,
     state::Shared,
     storage::{StoredCluster, storage_error},
-    telemetry::{LogBackoff, targets},
+    telemetry::LogBackoff,
 };
 
-/// Returns whether this node runs Raft. Founders, voters and nodes that were about to become voters always do. Other
-/// nodes do only if no founder can serve them the view, as with founders of release 0.2 or earlier. Waits until a
-/// founder of the cluster `stored` has responded.
+/// Returns whether this node runs Raft. Only founders, voters and nodes that were about to become voters do. Any other
+/// node waits until a founder of the cluster `stored` has responded, from which it can get the view.
 pub(crate) async fn runs_raft(
     shared: &Shared,
     stored: &StoredCluster,
@@ -33,13 +32,11 @@ pub(crate) async fn runs_raft(
 
     let mut backoff = shared.backoff(shared.config.times.backoff_max.min(MAX_PAUSE));
     let mut wait_log = LogBackoff::new(Duration::ZERO);
-    // The first source is the first founder of this cluster that a probe has found to serve the view.
+    // The first source is the first founder of this cluster that a probe has found.
     while shared.state.watching.first_source().is_none() {
         let probes = probe_founders(shared).await;
-        if answered(&probes).any(|founder| founder.is_in(stored.id)) {
-            // The probes have recorded a first source if any founder of this cluster serves views.
-            let can_watch = shared.state.watching.first_source().is_some();
-            return Ok(!can_watch);
+        if shared.state.watching.first_source().is_some() {
+            break;
         }
 
         // The probes also cover the voters that this node knew earlier, but only configured founders can refuse it.
@@ -58,7 +55,7 @@ pub(crate) async fn runs_raft(
         if let Some(time) = wait_log.due()
             && time >= SLOW_START_WARNING_DELAY
         {
-            tracing::warn!(target: targets::BOOTSTRAP, ?founders, ?time, "waits for a founder");
+            tracing::warn!(?founders, ?time, "waits for a founder");
         }
 
         tokio::select! {

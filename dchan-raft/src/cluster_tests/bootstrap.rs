@@ -158,7 +158,7 @@ async fn a_node_can_join_though_it_first_asks_a_leader_without_a_quorum() {
     cluster.net.disconnect(&nodes[first], &nodes[0]);
     cluster.net.disconnect(&nodes[first], &nodes[2]);
     leader(&nodes, Some(nodes[first].id())).await;
-    let late = cluster.start(4).await;
+    let late = cluster.start_learner(4).await;
     nodes[0]
         .wait_for_view("the new node", |view| view.nodes.contains_key(&late.id()))
         .await;
@@ -171,19 +171,18 @@ async fn a_node_that_joins_late_gets_a_snapshot() {
     config.limits.kept_entries = 5;
     config.limits.snapshot_chunk = 1024;
     let cluster = Cluster::new(config);
-    cluster.net.set_old(1..=3);
     let nodes = cluster.start_founders().await;
     for counter in 0..200 {
         let node = &nodes[counter as usize % 3];
         node.raft.apply(vec![node.receiver(counter)]).await.unwrap();
     }
-    let late = cluster.start(4).await;
+    let late = cluster.start_learner(4).await;
     let view = late.wait_for_view("everything", |view| receiver_count(view) == 200).await;
     assert_eq!(view.nodes.len(), 4);
     assert!(cluster.path(4).join("snapshot").exists());
     // The received snapshot is on disk.
     late.kill();
-    let again = cluster.start(4).await;
+    let again = cluster.start_learner(4).await;
     again.wait_for_view("everything", |view| receiver_count(view) == 200).await;
 }
 
@@ -196,7 +195,6 @@ async fn a_node_can_join_though_its_first_snapshot_takes_longer_than_a_lease() {
     config.times.removal_after = Duration::from_secs(3);
     config.times.lease = Duration::from_millis(700);
     let cluster = Cluster::new(config);
-    cluster.net.set_old(1..=3);
     let nodes = cluster.start_founders().await;
     for call in 0..30 {
         let some = (0..100).map(|one| nodes[0].receiver(call * 100 + one)).collect();
@@ -204,7 +202,7 @@ async fn a_node_can_join_though_its_first_snapshot_takes_longer_than_a_lease() {
     }
     cluster.net.set_round_trip(Duration::from_millis(90));
     let start = Instant::now();
-    let late = cluster.start(4).await;
+    let late = cluster.start_learner(4).await;
     println!("the node had joined after {:?}", start.elapsed());
     assert!(start.elapsed() > cluster.config.times.removal_after, "{:?}", start.elapsed());
     assert_eq!(late.me.incarnation, late.view().nodes[&late.id()].incarnation);

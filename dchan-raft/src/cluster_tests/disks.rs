@@ -240,25 +240,19 @@ async fn start_all(cluster: &Cluster, ports: &[u16]) -> Vec<Node> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_pre_vote_counts_only_with_a_summary_unless_the_voter_is_too_old_for_one() {
-    for are_old in [false, true] {
-        let cluster = Cluster::new(config(3));
-        let mut nodes = cluster.start_founders().await;
-        let leading = nodes.remove(leader(&nodes, None).await);
-        let id = leading.id();
-        let term = leading.raft.status().term;
-        cluster.net.lose_summaries(true);
-        leading.kill();
-        sleep(Duration::from_secs(5)).await;
-        assert!(nodes.iter().all(|node| node.raft.status().term == term), "there was an election");
+async fn a_pre_vote_counts_only_with_a_summary() {
+    let cluster = Cluster::new(config(3));
+    let mut nodes = cluster.start_founders().await;
+    let leading = nodes.remove(leader(&nodes, None).await);
+    let id = leading.id();
+    let term = leading.raft.status().term;
+    cluster.net.lose_summaries(true);
+    leading.kill();
+    sleep(Duration::from_secs(5)).await;
+    assert!(nodes.iter().all(|node| node.raft.status().term == term), "there was an election");
 
-        if are_old {
-            cluster.net.set_old(1..=3);
-        } else {
-            cluster.net.lose_summaries(false);
-        }
-        leader(&nodes, Some(id)).await;
-    }
+    cluster.net.lose_summaries(false);
+    leader(&nodes, Some(id)).await;
 }
 
 #[tokio::test(start_paused = true)]

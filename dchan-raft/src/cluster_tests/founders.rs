@@ -166,14 +166,6 @@ async fn what_cannot_be_done_is_refused_with_the_reason() {
     assert!(text.contains("is no founder: these are 127.0.0.1:1"), "{text}");
     let text = refusal(FounderChange::remove(addr(1))).await;
     assert!(text.contains("the last founder"), "{text}");
-    cluster.net.set_old([1, 2]);
-    let _old = cluster.start(2).await;
-    let new = cluster.start(3).await;
-    cluster.net.set_old([2]);
-    let text = refusal(FounderChange::add(addr(3))).await;
-    assert!(text.contains("0.2 or earlier") && text.contains("127.0.0.1:2"), "{text}");
-    change(&node, FounderChange::add(addr(3)).force()).await.unwrap();
-    assert_eq!(founders(&new).await, [1, 3]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -320,19 +312,4 @@ async fn a_watcher_tells_whether_founders_without_a_leader_answer() {
     until_logged("although most founders answer").await;
     all.into_iter().for_each(Node::kill);
     until_logged("until a majority of the founders runs again").await;
-}
-
-#[tokio::test(start_paused = true)]
-async fn an_old_leader_causes_a_warning_although_its_first_answer_is_lost() {
-    let (log, _guard) = LogCapture::start(Level::WARN);
-    let cluster = Cluster::new(config(1));
-    cluster.net.set_old([1]);
-    let (_leader, node) = (cluster.start(1).await, cluster.start(2).await);
-    cluster.net.isolate(&node);
-    let heal = async {
-        sleep(Duration::from_millis(100)).await;
-        cluster.net.heal();
-    };
-    tokio::join!(change(&node, FounderChange::add(addr(9))), heal).0.unwrap_err();
-    assert_eq!(log.lines_with("the leader runs dchan 0.3").len(), 1);
 }

@@ -55,8 +55,6 @@ struct State {
     sent: HashMap<Addr, u64>,
     /// How often each address was asked for its node.
     identified: HashMap<Addr, u64>,
-    /// Ports of nodes that answer as those of the first releases.
-    old: HashSet<u16>,
     /// Whether requests for the summary of a log time out.
     loses_summaries: bool,
 }
@@ -102,11 +100,6 @@ impl Net {
     /// Sets how long each request takes at least.
     pub(crate) fn set_round_trip(&self, round_trip: Duration) {
         self.state.lock().unwrap().round_trip = round_trip;
-    }
-
-    /// Makes the nodes at these ports answer as those of the first releases, which serve no views.
-    pub(crate) fn set_old(&self, ports: impl IntoIterator<Item = u16>) {
-        self.state.lock().unwrap().old = ports.into_iter().collect();
     }
 
     /// Lets all requests for the summary of a log time out, or not.
@@ -191,16 +184,8 @@ impl Net {
             return self.claim(from, &at);
         }
         let (respond, response) = oneshot::channel();
-        let is_old = {
-            let old = &self.state.lock().unwrap().old;
-            old.contains(&at.port()) || old.contains(&from.port())
-        };
-        let Some(body) = (if is_old { as_old(body) } else { Some(body) }) else {
-            let _ = reply.send(Err(RequestError::Broken));
-            return;
-        };
         let loses_summaries = self.state.lock().unwrap().loses_summaries;
-        if loses_summaries && Envelope::decode(&body).unwrap().cluster == Some(Envelope::SUMMARY) {
+        if loses_summaries && matches!(Envelope::decode(&body).unwrap().request, Request::Summary) {
             return time_out(deadline, reply);
         }
         let question = Question { from: id, body, reply: respond };
@@ -252,18 +237,6 @@ impl Net {
             }
         }
     }
-}
-
-/// Converts a request to or from a node of release 0.2 or earlier. Returns `None` if such a node would not send or
-/// answer it.
-fn as_old(body: Bytes) -> Option<Bytes> {
-    let Envelope { cluster, request } = Envelope::decode(&body).unwrap();
-    let cluster = cluster.filter(|cluster| {
-        ![Envelope::NEWER, Envelope::PROFILE, Envelope::SUMMARY].contains(cluster)
-    });
-    let is_known =
-        !matches!(request, Request::View(_) | Request::ViewChanged(_) | Request::RunRaft);
-    is_known.then(|| Envelope { cluster, request }.encode().unwrap())
 }
 
 /// Replies when the deadline has passed, as if all packets were lost.
@@ -420,6 +393,17 @@ impl Cluster {
     /// Starts the node at this port.
     pub(crate) async fn start(&self, port: u16) -> Node {
         let mut node = self.spawn(port).await;
+        node.wait_until_started().await;
+        node
+    }
+
+    /// Starts a node that runs Raft without a vote, because only its own settings name it as a founder.
+    pub(crate) async fn start_learner(&self, port: u16) -> Node {
+        let mut config = self.config.clone();
+        config.seed += u64::from(port);
+        config.founders.push(addr(port));
+
+        let mut node = Node::spawn(&self.net, port, &self.path(port), config).await;
         node.wait_until_started().await;
         node
     }

@@ -254,17 +254,15 @@ async fn a_large_view_arrives_in_parts_while_it_changes() {
     assert!(view.is_sound());
 }
 
-/// The first release made a learner of each node.
+/// The logs that dchan 0.2 and earlier have written have each node as a learner.
 #[tokio::test(start_paused = true)]
-async fn a_learner_that_is_upgraded_leaves_raft_and_stays_in_the_cluster() {
+async fn a_former_learner_leaves_raft_and_stays_in_the_cluster() {
     let cluster = Cluster::new(config(3));
-    cluster.net.set_old(1..=3);
     let founders = cluster.start_founders().await;
-    let old = cluster.start(4).await;
+    let learner = cluster.start_learner(4).await;
     assert_eq!(replicated(&founders[0]), 4);
-    old.kill();
-    // The founders are upgraded, too.
-    cluster.net.set_old([]);
+    learner.kill();
+
     let new = cluster.start(4).await;
     WAIT.until("Raft no longer replicates to it", || replicated(&founders[0]) <= 3)
         .await;
@@ -272,34 +270,6 @@ async fn a_learner_that_is_upgraded_leaves_raft_and_stays_in_the_cluster() {
     founders[0]
         .wait_for_view("its receiver", |view| receiver_count(view) == 1)
         .await;
-}
-
-/// As while founders are upgraded one after the other.
-#[tokio::test(start_paused = true)]
-async fn a_node_watches_through_the_only_founder_that_serves_views() {
-    for old in [[1, 2], [2, 3], [1, 3]] {
-        let cluster = Cluster::new(config(3));
-        cluster.net.set_old(old);
-        let founders = cluster.start_founders().await;
-        let node = cluster.start(4).await;
-        assert_eq!(replicated(&founders[0]), 3);
-        sleep(Duration::from_secs(5)).await;
-        founders[0].raft.apply(vec![founders[0].receiver(1)]).await.unwrap();
-        node.wait_for_view("the receiver", |view| receiver_count(view) == 1).await;
-    }
-}
-
-/// As after a return to the first release.
-#[tokio::test(start_paused = true)]
-async fn a_watcher_becomes_a_learner_if_no_founder_serves_views() {
-    let cluster = Cluster::new(config(3));
-    let founders = cluster.start_founders().await;
-    let node = cluster.start(4).await;
-    cluster.net.set_old(1..=3);
-    founders[0].raft.apply(vec![founders[0].receiver(1)]).await.unwrap();
-    node.wait_for_view("the receiver", |view| receiver_count(view) == 1).await;
-    node.raft.apply(vec![node.receiver(2)]).await.unwrap();
-    assert_eq!(replicated(&founders[0]), 4);
 }
 
 /// Nodes come, go, fail and are cut off, and so are founders. In the end, all have the same view.

@@ -47,7 +47,7 @@ pub fn seeds() -> Vec<(&'static str, Vec<u8>)> {
 }
 
 /// A valid request of each kind, except those that have the same content as another.
-fn requests() -> [Request; 14] {
+fn requests() -> [Request; 16] {
     let (vote, member) = (Vote::new_committed(3, 1), Membership::from(initial_cluster().voters()));
     let payloads = [
         EntryPayload::Blank,
@@ -69,6 +69,8 @@ fn requests() -> [Request; 14] {
     };
     [
         Request::Status,
+        Request::Profile,
+        Request::Summary,
         Request::Bootstrap(initial_cluster()),
         Request::Append(append),
         Request::Vote(VoteRequest::new(Vote::new(4, 1), Some(log_id(4)))),
@@ -85,7 +87,11 @@ fn requests() -> [Request; 14] {
             follows: true,
         }),
         Request::ViewChanged(update()),
-        Request::ChangeVoters(VoterChange { added: Some(addr()), removed: None, forced: true }),
+        Request::ChangeVoters(VoterChange {
+            added: Some(addr()),
+            removed: None,
+            allows_no_data_dir: true,
+        }),
         Request::Recovered(RecoveryNotice {
             epoch: Epoch::default().next(NodeId(1)),
             leader: Some((NodeId(1), addr())),
@@ -107,18 +113,18 @@ fn update() -> ViewUpdate {
     }
 }
 
-/// Valid responses, each of another kind.
+/// Valid responses of different kinds.
 fn responses() -> [Response; 9] {
     let (version, registered) = (Version(2), Some(INSTANCE));
     [
         Response::Status(ClusterStatus::NotJoined { founders: vec![addr()] }),
         Response::Accepted(initial_cluster()),
-        Response::Append(AppendEntriesResponse::PartialSuccess(Some(log_id(5)))),
+        Response::Append(AppendEntriesResponse::HigherVote(Vote::new(4, 1))),
         Response::Vote(VoteResponse::new(Vote::new_committed(3, 1), Some(log_id(4)), true)),
         Response::Lease(LeaseStatus { version, registered, replication_addr: None }),
         Response::NotLeader(Some((NodeId(1), addr()))),
         Response::Refused("no".into()),
-        Response::Greeting(ClusterStatus::Joined { cluster: CLUSTER, initial: None }),
+        Response::Status(ClusterStatus::Joined { cluster: CLUSTER, initial: None }),
         Response::View(update()),
     ]
 }

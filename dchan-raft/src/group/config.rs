@@ -20,14 +20,12 @@ pub struct GroupConfig {
     /// The size at which the log continues in a new file, in bytes, from 1 KiB to 1 GiB. Checkpoints, the log that is
     /// kept for slow followers and the disk's reserve are multiples of it.
     pub segment: u64,
-    /// The highest version of the state that the member announces. Only tests of upgrades lower it.
-    pub max_version: u32,
 }
 
 impl GroupConfig {
     /// Returns the default settings.
     pub fn new(dir: PathBuf) -> Self {
-        Self { dir, times: Times::default(), fsync: true, segment: 16 << 20, max_version: u32::MAX }
+        Self { dir, times: Times::default(), fsync: true, segment: 16 << 20 }
     }
 }
 

@@ -1,8 +1,11 @@
 //! The entry point for fuzzing the messages between members.
 
+mod seeds;
+
 use openraft::{EntryPayload, LogIdOptionExt, raft::AppendEntriesRequest};
 use serde::{Serialize, de::DeserializeOwned};
 
+pub use self::seeds::group_seeds;
 use super::{
     network::{
         messages::{Request, Response, Rpc, decode, encode},
@@ -33,16 +36,6 @@ pub fn group_messages(data: &[u8]) {
     if let Some(Response::Summary(summary)) = round_trip(data) {
         check_summary(summary);
     }
-}
-
-/// Returns the seed corpus: the recorded messages, each with the name of its fuzz target.
-pub fn group_seeds() -> Vec<(&'static str, Vec<u8>)> {
-    let seed = |line: &str| {
-        let (_, hex) = line.rsplit_once(' ').expect("a kind and bytes");
-        let byte = |at| u8::from_str_radix(&hex[at..at + 2], 16).expect("hexadecimal digits");
-        ("group_messages", (0..hex.len()).step_by(2).map(byte).collect())
-    };
-    include_str!("tests/recorded/messages.txt").lines().map(seed).collect()
 }
 
 /// Decodes a message, and checks that it stays the same when it is encoded and decoded again.

@@ -26,7 +26,7 @@ mod types;
 use std::{any::Any, io, marker::PhantomData, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use dchan_core::{Node, NodeId};
+use dchan_core::Node;
 use futures::future::BoxFuture;
 use tokio::sync::watch;
 
@@ -37,12 +37,12 @@ pub use self::{
     offline::{StoppedReplica, SurvivingQueues},
     seq_map::SeqMap,
     state_machine::{Annotate, Blobs, Frozen, StateMachine},
-    status::{Deposed, DiskSpeed, FoundError, Replica, ReplicaState, Status, VersionError},
+    status::{Deposed, DiskSpeed, FoundError, Replica, ReplicaState, Status},
     store::pinned::PinnedBlobs,
-    types::{LINEAGE_TAG, MAX_ENTRY, MEMBER_TAG},
+    types::{MAX_ENTRY, MEMBER_TAG},
 };
 use self::{
-    member::{birth, engine::Engine, leadership::Leadership, server, supervisor, versions},
+    member::{birth, engine::Engine, leadership::Leadership, server, supervisor},
     state_machine::StateType,
 };
 
@@ -105,21 +105,6 @@ impl<S: StateMachine> Group<S> {
         let mut applied = shared.lock();
         let mut marks = applied.state.typed_mut::<S>().marks();
         change(&mut marks)
-    }
-
-    /// Confirms that the programs of all members and founders understand this version of the state now.
-    pub async fn confirm_version(&self, version: u32) -> Result<(), VersionError> {
-        confirm_version(&self.engine, version).await
-    }
-
-    /// Returns whether the program of one node understands this version of the state. An error says why the node has
-    /// not answered.
-    pub fn is_understood_by(
-        &self,
-        node: NodeId,
-        version: u32,
-    ) -> BoxFuture<'_, Result<bool, String>> {
-        is_understood_by(&self.engine, node, version)
     }
 
     /// Reads a blob and verifies its checksum. Returns `None` if it has been released. Blocks.
@@ -277,10 +262,7 @@ impl<S: StateMachine> Term<S> {
 // The futures that call openraft are boxed in functions without type parameters. Otherwise each crate that awaits them
 // would compile them again.
 
-fn start(node: &Node, config: &GroupConfig, mut state_type: StateType) -> Arc<Engine> {
-    // Tests of upgrades let a member pose as an older program.
-    state_type.version = state_type.version.min(config.max_version);
-
+fn start(node: &Node, config: &GroupConfig, state_type: StateType) -> Arc<Engine> {
     let engine = supervisor::start(node, config, state_type);
     server::serve(&engine);
     engine
@@ -288,18 +270,6 @@ fn start(node: &Node, config: &GroupConfig, mut state_type: StateType) -> Arc<En
 
 fn found(engine: &Arc<Engine>) -> BoxFuture<'_, Result<(), FoundError>> {
     Box::pin(birth::found(engine))
-}
-
-fn confirm_version(engine: &Engine, version: u32) -> BoxFuture<'_, Result<(), VersionError>> {
-    Box::pin(versions::confirm(engine, version))
-}
-
-fn is_understood_by(
-    engine: &Engine,
-    node: NodeId,
-    version: u32,
-) -> BoxFuture<'_, Result<bool, String>> {
-    Box::pin(versions::is_understood_by(engine, node, version))
 }
 
 fn step_down(engine: &Engine, within: Duration) -> BoxFuture<'_, ()> {

@@ -376,7 +376,6 @@ fn last_change(disk: &Disk, stored: &Stored) -> io::Result<Option<SystemTime>> {
 struct Skipped;
 
 impl StateMachine for Skipped {
-    const VERSION: u32 = 0;
     type Output = ();
 
     fn apply(&mut self, _: &[u8], _: Duration, _: &mut dyn Blobs) -> io::Result<()> {

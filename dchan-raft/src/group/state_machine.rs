@@ -10,17 +10,8 @@ use std::{any::Any, io, time::Duration};
 /// An entry of the log is a *command* with any number of *payloads*. The state never holds a payload. It keeps a
 /// payload as a *blob*, which stays in the group's files, and refers to it by number.
 pub trait StateMachine: Default + Send + 'static {
-    /// The highest version of commands and checkpoints that this program understands. Members announce it, so that a
-    /// leader can wait with a new version until all of them know it.
-    const VERSION: u32;
-
     /// What the leader learns from applying an entry.
     type Output: Send + 'static;
-
-    /// Returns the version that a member must understand to follow this state.
-    fn version(&self) -> u32 {
-        Self::VERSION
-    }
 
     /// Applies a committed entry. `now` is the [time of the group](super::Group::now) at which it was proposed, and
     /// never decreases.
@@ -109,8 +100,6 @@ pub(crate) trait AnyState: Any + Send {
 
     fn freeze_any(&self) -> Frozen;
 
-    fn version_any(&self) -> u32;
-
     fn on_loaded_any(&mut self, size_of: &dyn Fn(u64) -> u64);
 }
 
@@ -127,10 +116,6 @@ impl<S: StateMachine> AnyState for S {
 
     fn freeze_any(&self) -> Frozen {
         self.freeze()
-    }
-
-    fn version_any(&self) -> u32 {
-        self.version()
     }
 
     fn on_loaded_any(&mut self, size_of: &dyn Fn(u64) -> u64) {
@@ -155,8 +140,6 @@ impl dyn AnyState {
 /// The functions that create the states of one type.
 #[derive(Clone, Copy)]
 pub(crate) struct StateType {
-    /// The highest version of the state that this member announces.
-    pub(crate) version: u32,
     /// Returns the state before the first entry.
     pub(crate) new: fn() -> Box<dyn AnyState>,
     /// Reads the state from a checkpoint.
@@ -168,7 +151,6 @@ pub(crate) struct StateType {
 impl StateType {
     pub(crate) fn of<S: StateMachine>() -> Self {
         Self {
-            version: S::VERSION,
             new: || Box::new(S::default()),
             load: |from| Ok(Box::new(S::load(from)?)),
             check: |from| {

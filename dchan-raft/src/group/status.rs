@@ -21,7 +21,6 @@ pub enum FoundError {
 
 /// What a member knows of its group.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
 pub struct Status {
     /// Whether this node knows that the cluster has a group, even if it has no replica itself.
     pub is_known: bool,
@@ -82,13 +81,4 @@ pub struct DiskSpeed {
     pub writes: Durations,
     /// What has been slow for some seconds.
     pub slowness: Option<String>,
-}
-
-/// Why the group cannot begin a later version of its state.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum VersionError {
-    /// The nodes with these addresses do not understand it.
-    Older(String),
-    /// Some nodes have not answered. The text names them.
-    Unknown(String),
 }

@@ -13,10 +13,6 @@ use crate::types::runtime::Runtime;
 /// The tag of each node that has a replica of the group, as a voter or as a learner.
 pub const MEMBER_TAG: &str = "dchan.replica";
 
-/// The tag with which a node announces that its member compares the contents of logs. A process has it from its start,
-/// so that no member takes it for an older one.
-pub const LINEAGE_TAG: &str = "dchan.lineage";
-
 /// The limit for the command and the payloads of one entry together, in bytes.
 pub const MAX_ENTRY: usize = 2 << 20;
 
@@ -26,9 +22,6 @@ pub(crate) const PREFIX: [u8; 2] = [1, 0];
 
 /// The approximate size of an entry's record without its batch, in bytes.
 const RECORD_OVERHEAD: usize = 24;
-
-/// The log target of the group.
-pub(crate) const TARGET: &str = "dchan_raft::group";
 
 openraft::declare_raft_types!(
     /// The type parameters of openraft. Its node ids are the ids of members.

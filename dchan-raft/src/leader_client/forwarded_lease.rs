@@ -12,10 +12,6 @@ use crate::{
 /// Asks a founder other than the leader to pass this node's lease renewal on. Returns the leader's answer, if any.
 pub(crate) async fn renew_through_founder(shared: &Shared) -> Option<LeaseStatus> {
     let (id, addr) = choose_forwarder(shared)?;
-    if !supports_forwarding(shared, id, &addr).await {
-        return None;
-    }
-
     let response = shared
         .peers
         .call(id, &addr, Request::ForwardLease, shared.config.times.request)
@@ -41,9 +37,6 @@ pub(crate) async fn forward_lease(shared: &Shared, from: NodeId) -> Response {
         return leadership::handle_request(shared, leader, request).await;
     }
 
-    if !supports_forwarding(shared, leader, &addr).await {
-        return Response::Retry;
-    }
     let response = shared.peers.call(leader, &addr, request, shared.config.times.request).await;
     response.unwrap_or(Response::Retry)
 }
@@ -64,11 +57,4 @@ fn choose_forwarder(shared: &Shared) -> Option<(NodeId, Addr)> {
         let is_linked = shared.is_linked(*id);
         (!is_linked, shared.state.rng.lock().u64(..))
     })
-}
-
-/// Whether a node answers, and knows the two requests of this module. A node of release 0.3 or earlier would count them
-/// as malformed, and is recognised by having no profile.
-async fn supports_forwarding(shared: &Shared, id: NodeId, addr: &Addr) -> bool {
-    let profile = shared.peers.profile_of(id, addr, shared.config.times.request).await;
-    matches!(profile, Ok(Some(_)))
 }

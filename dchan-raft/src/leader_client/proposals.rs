@@ -12,7 +12,6 @@ use crate::{
     network::{CallError, Request, Response},
     state::{Proposal, Shared, raise_version},
     storage::storage_error,
-    telemetry::targets,
     types::{Command, CommandId, Epoch, encode},
 };
 
@@ -109,7 +108,7 @@ pub(crate) async fn send_proposals(shared: Arc<Shared>, mut queue: mpsc::Receive
             Ok(command) => command,
             Err(error) => {
                 // The replies are dropped, so the callers fail as if the membership had stopped.
-                tracing::error!(target: targets::PROPOSALS, %error, "changes cannot be encoded");
+                tracing::error!(%error, "changes cannot be encoded");
                 continue;
             }
         };
@@ -156,14 +155,14 @@ async fn commit(shared: &Shared, command: Command) -> Result<Version, String> {
             Ok(Response::Committed(version)) => return Ok(version),
             Ok(Response::Refused(reason)) | Err(CallError::Refused(reason)) => return Err(reason),
             Ok(response) => {
-                tracing::debug!(target: targets::PROPOSALS, %command, ?response, "not committed yet");
+                tracing::debug!(%command, ?response, "not committed yet");
             }
             Err(error) => {
-                tracing::debug!(target: targets::PROPOSALS, %command, %error, "not committed yet");
+                tracing::debug!(%command, %error, "not committed yet");
             }
         }
 
-        shared.log_waiting(&mut log_backoff, "a membership change");
+        log_backoff.log_waiting("a membership change", &shared.config.founders);
         shared.pause_until_new_leader(backoff.next_wait()).await;
     }
 }

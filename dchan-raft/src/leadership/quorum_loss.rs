@@ -9,7 +9,7 @@ use crate::{
     QuorumLoss, StartStatus,
     network::{Occupant, Request, Response},
     state::Shared,
-    telemetry::{LogBackoff, targets},
+    telemetry::LogBackoff,
 };
 
 /// How long a quorum may be missing before the first log line. This leaves time for a normal election.
@@ -45,9 +45,9 @@ impl QuorumLossReporter {
         match loss {
             // The founders cannot regain their quorum by themselves.
             QuorumLoss::DataLost { .. } | QuorumLoss::OtherCluster { .. } => {
-                tracing::error!(target: targets::QUORUM, ?silent, "{loss}")
+                tracing::error!(?silent, "{loss}")
             }
-            _ => tracing::warn!(target: targets::QUORUM, ?silent, "{loss}"),
+            _ => tracing::warn!(?silent, "{loss}"),
         }
         shared.start_status.set(StartStatus::NoQuorum(loss));
     }
@@ -136,9 +136,6 @@ async fn working_leader_of(shared: &Shared, addr: &Addr) -> Option<Addr> {
     if id == shared.me.id {
         return None;
     }
-
-    // A founder without a profile is of release 0.3 or earlier, and would count these requests as malformed.
-    shared.peers.profile_of(id, addr, within).await.ok()??;
 
     let forwarded = shared.peers.call(id, addr, Request::ForwardLease, within).await;
     if !matches!(forwarded, Ok(Response::Lease(_))) {

@@ -15,7 +15,6 @@ use super::members::set_replication;
 use crate::{
     state::Shared,
     storage::Raft,
-    telemetry::targets,
     types::{Command, CommandId, Metrics},
 };
 
@@ -82,9 +81,9 @@ async fn remove_from_view(
     for (id, node) in listed {
         let addr = &node.addr;
         if replaced.contains(&id) {
-            tracing::info!(target: targets::LEADER, peer = %id, %addr, "node removed from the cluster: a new node runs at its address");
+            tracing::info!(peer = %id, %addr, "node removed from the cluster: a new node runs at its address");
         } else {
-            tracing::warn!(target: targets::LEADER, peer = %id, %addr, "node removed from the cluster: its lease expired");
+            tracing::warn!(peer = %id, %addr, "node removed from the cluster: its lease expired");
         }
         shared.telemetry().count_removed_node();
     }

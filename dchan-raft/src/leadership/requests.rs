@@ -8,13 +8,13 @@ use super::{
     authorize,
     members::{replication_addr, set_replication},
     quorum::has_quorum,
-    voters::{DataDirRule, change_voters},
+    voters::change_voters,
 };
 use crate::{
     network::{LeaseStatus, ProcessInstance, Request, Response},
     state::Shared,
     storage::Raft,
-    telemetry::{Malformed, targets},
+    telemetry::Malformed,
     types::Command,
 };
 
@@ -34,12 +34,7 @@ pub(crate) async fn handle_request(shared: &Shared, from: NodeId, request: Reque
             renew_lease(shared, raft, node)
         }
         Request::Leave => leave(shared, raft, from).await,
-        Request::ChangeVoters(change) => {
-            change_voters(shared, raft, change, DataDirRule::Required).await
-        }
-        Request::ChangeVotersWithoutDataDir(change) => {
-            change_voters(shared, raft, change, DataDirRule::Optional).await
-        }
+        Request::ChangeVoters(change) => change_voters(shared, raft, change).await,
         _ => Response::Refused("not a request for the leader".into()),
     }
 }
@@ -64,7 +59,7 @@ async fn propose(shared: &Shared, raft: &Raft, from: NodeId, command: Command) -
             Response::Committed(done.data)
         }
         Ok(Err(error)) => {
-            tracing::debug!(target: targets::LEADER, %error, "a command was not logged");
+            tracing::debug!(%error, "a command was not logged");
             // This node may still be reported as the leader, and must not send the caller back to itself.
             Response::NotLeader(shared.leader().filter(|(id, _)| *id != shared.me.id))
         }
@@ -108,7 +103,7 @@ async fn join(shared: &Shared, raft: &Raft, from: NodeId, addr: Addr) -> Respons
 
 /// Logs that a node joins the cluster.
 fn log_joined(shared: &Shared, id: NodeId, addr: &Addr) {
-    tracing::info!(target: targets::LEADER, peer = %id, %addr, "a node joins");
+    tracing::info!(peer = %id, %addr, "a node joins");
     // A founder that was alone could lose its data without harm. Now another node relies on it.
     shared.warn_if_not_durable();
 }

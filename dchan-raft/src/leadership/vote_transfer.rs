@@ -16,7 +16,7 @@ use super::{
     members::{replication_addr, start_replication},
     removal::commit_removal,
 };
-use crate::{state::Shared, storage::Raft, telemetry::targets, types::Metrics};
+use crate::{state::Shared, storage::Raft, types::Metrics};
 
 /// The maximum replication lag, in log entries, at which a node can become a voter.
 const MAX_LAG_ENTRIES: u64 = 64;
@@ -55,7 +55,7 @@ pub(super) async fn move_vote(shared: &Shared, raft: &Raft, metrics: &Metrics) {
     let old = NodeId(from);
     let new = NodeId(to);
     let addr = replication_addr(raft, new).unwrap_or_default();
-    tracing::warn!(target: targets::LEADER, %new, %old, %addr, "a founder lost its directory: its vote goes to the new node there");
+    tracing::warn!(%new, %old, %addr, "a founder lost its directory: its vote goes to the new node there");
 
     let incarnation = shared.view().nodes.get(&old).map(|node| node.incarnation);
     if let Some(incarnation) = incarnation {
@@ -121,7 +121,7 @@ async fn recruit_successor(shared: &Shared, raft: &Raft, metrics: &Metrics) {
 
     // A node without a data directory would lose the vote again at its next restart.
     let within = shared.config.times.request / 4;
-    if let Ok(Some(profile)) = shared.peers.profile_of(id, &addr, within).await
+    if let Ok(profile) = shared.peers.profile_of(id, &addr, within).await
         && shared.is_as_durable(&profile)
     {
         // After a failure, the next round retries.
@@ -198,9 +198,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn an_unfinished_move_is_finished() {
         let cluster = Cluster::new(config(3));
-        cluster.net.set_old(1..=3);
         let mut nodes = cluster.start_founders().await;
-        let new = cluster.start(4).await;
+        let new = cluster.start_learner(4).await;
         let follower = (leader(&nodes, None).await + 1) % 3;
         let old = nodes.remove(follower);
         let shared = nodes[leader(&nodes, None).await].raft.shared().unwrap();

@@ -4,7 +4,7 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use dchan_core::{Addr, NodeId, RequestError};
-use futures::{StreamExt, future::join_all, stream::FuturesUnordered};
+use futures::{StreamExt, stream::FuturesUnordered};
 use openraft::{ReadPolicy, async_runtime::watch::WatchReceiver};
 use tokio::time::timeout;
 
@@ -14,31 +14,18 @@ use super::{
 };
 use crate::{
     RaftConfig,
-    network::{CallError, ClusterStatus, PeerStatus, Response, VoterChange},
+    network::{CallError, ClusterStatus, Response, VoterChange},
     state::Shared,
     storage::Raft,
-    telemetry::targets,
     types::StoredMembership,
 };
 
-/// Whether a node without a data directory may become a voter.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum DataDirRule {
-    Required,
-    Optional,
-}
-
 /// Works on a change of the voters for up to three quarters of the request timeout. After [`Response::Retry`],
 /// repeating the request continues the change.
-pub(super) async fn change_voters(
-    shared: &Shared,
-    raft: &Raft,
-    change: VoterChange,
-    rule: DataDirRule,
-) -> Response {
+pub(super) async fn change_voters(shared: &Shared, raft: &Raft, change: VoterChange) -> Response {
     // The last quarter is for the response to arrive before the sender gives up on it.
     let within = shared.config.times.request * 3 / 4;
-    match timeout(within, try_change(shared, raft, &change, rule)).await {
+    match timeout(within, try_change(shared, raft, &change)).await {
         Ok(Ok(())) => Response::Done,
         Ok(Err(Obstacle::Permanent(reason))) => Response::Refused(reason),
         Ok(Err(Obstacle::Transient)) | Err(_) => Response::Retry,
@@ -66,26 +53,17 @@ struct Plan {
 /// Plans a change, checks that it is safe, and commits it. Succeeds at once if an earlier attempt has made it.
 ///
 /// A change adds the node at one address, removes the voter at one address, or does both, which is a *replacement*.
-/// `forced` skips only the check for nodes of old releases.
-async fn try_change(
-    shared: &Shared,
-    raft: &Raft,
-    change: &VoterChange,
-    rule: DataDirRule,
-) -> Result<(), Obstacle> {
+async fn try_change(shared: &Shared, raft: &Raft, change: &VoterChange) -> Result<(), Obstacle> {
     let members = settled_members(raft).await?;
     let before: Voters = members.voter_ids().collect();
     let Some(Plan { after, new_voter }) = plan(shared, raft, &before, change).await? else {
         return Ok(());
     };
 
-    if !change.forced {
-        refuse_if_old_nodes(shared, raft).await?;
-    }
     if let Some(id) = new_voter
         && let Some(addr) = &change.added
     {
-        prepare_voter(shared, raft, id, addr, rule).await?;
+        prepare_voter(shared, raft, id, addr, change.allows_no_data_dir).await?;
     }
     // This check comes last, so that its answers are fresh when the change begins.
     refuse_unless_majorities_answer(shared, raft, &before, &after).await?;
@@ -97,7 +75,7 @@ async fn try_change(
     }
 
     let names = |ids: &Voters| ids.iter().map(|id| NodeId(*id)).collect::<Vec<_>>();
-    tracing::info!(target: targets::LEADER, before = ?names(&before), after = ?names(&after), "the founders have changed");
+    tracing::info!(before = ?names(&before), after = ?names(&after), "the founders have changed");
     Ok(())
 }
 
@@ -224,44 +202,20 @@ async fn identify(shared: &Shared, addr: &Addr) -> Result<NodeId, Obstacle> {
     }
 }
 
-/// Refuses the change if there are nodes of release 0.2 or earlier. Such nodes are learners, and are recognised by
-/// their status response.
-async fn refuse_if_old_nodes(shared: &Shared, raft: &Raft) -> Result<(), Obstacle> {
-    let learners = raft.learner_ids().map(NodeId);
-    let listed = learners.filter_map(|id| Some((id, shared.peers.addr_of(id)?)));
-    let asked = listed.map(|(id, addr)| async move {
-        let status = shared.peers.status_of(id, &addr, answer_timeout(shared)).await;
-        // Serving the view to other nodes came with release 0.3.
-        let is_old = status.is_ok_and(|peer| !peer.serves_views);
-        if is_old { Some(addr.to_string()) } else { None }
-    });
-
-    let old: Vec<String> = join_all(asked).await.into_iter().flatten().collect();
-    if old.is_empty() {
-        return Ok(());
-    }
-
-    Err(Obstacle::Permanent(format!(
-        "nodes of dchan 0.2 or earlier look for the cluster only at the founders that they were started with: {}. Upgrade \
-         them first, or force the change and start them anew with the new list",
-        old.join(", ")
-    )))
-}
-
 /// Adds a node as a learner and waits until it has caught up, so that it can vote immediately.
 async fn prepare_voter(
     shared: &Shared,
     raft: &Raft,
     id: NodeId,
     addr: &Addr,
-    rule: DataDirRule,
+    allows_no_data_dir: bool,
 ) -> Result<(), Obstacle> {
     let within = answer_timeout(shared);
 
     // The node may have joined the cluster after its handshake, so ask for its current status.
     let answer = shared.peers.status_of(id, addr, within * 2).await;
-    let PeerStatus { status, serves_views } = match answer {
-        Ok(peer) => peer,
+    let status = match answer {
+        Ok(status) => status,
         Err(CallError::Request(
             error @ (RequestError::TimedOut | RequestError::Unreachable { .. }),
         )) => {
@@ -281,28 +235,23 @@ async fn prepare_voter(
         )));
     }
 
-    // A node without a data directory may become a voter only if this leader has none either, or if `rule` allows it. A
-    // node of release 0.3 or earlier has no profile that would tell, and passes this check.
+    // A node without a data directory may become a voter only if this leader has none either, or if the change allows it.
     let profile = shared
         .peers
         .profile_of(id, addr, within)
         .await
         .map_err(|_| Obstacle::Transient)?;
-    let is_durable = profile.is_none_or(|profile| shared.is_as_durable(&profile));
-    if rule == DataDirRule::Required && !is_durable {
+    if !allows_no_data_dir && !shared.is_as_durable(&profile) {
         return Err(Obstacle::Permanent(format!(
             "the node at {addr} has no data directory, so it would lose its vote at each restart. Give it one \
              (`data_dir`, `--data`), or allow that (`without_data_dir`, `--without-data-dir`)"
         )));
     }
 
-    // A node that serves no views is of release 0.2 or earlier, and is a learner already.
-    if serves_views {
-        match start_replication(shared, raft, id, addr, within).await {
-            Ok(()) => {}
-            Err(CallError::Refused(reason)) => return Err(Obstacle::Permanent(reason)),
-            Err(_) => return Err(Obstacle::Transient),
-        }
+    match start_replication(shared, raft, id, addr, within).await {
+        Ok(()) => {}
+        Err(CallError::Refused(reason)) => return Err(Obstacle::Permanent(reason)),
+        Err(_) => return Err(Obstacle::Transient),
     }
 
     let mut metrics = raft.metrics();
@@ -372,10 +321,6 @@ async fn can_vote(shared: &Shared, raft: &Raft, id: u64) -> bool {
     }
 
     let within = answer_timeout(shared) * 3 / 2;
-    match shared.peers.profile_of(NodeId(id), &addr, within).await {
-        Ok(Some(profile)) => profile.can_vote,
-        // A node of release 0.3 or earlier has no profile, so its answer has to be enough.
-        Ok(None) => true,
-        Err(_) => false,
-    }
+    let profile = shared.peers.profile_of(NodeId(id), &addr, within).await;
+    profile.is_ok_and(|profile| profile.can_vote)
 }

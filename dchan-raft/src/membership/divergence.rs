@@ -21,7 +21,6 @@ use crate::{
     network::{Request, Summary},
     state::{LogErased, Shared},
     storage::Raft,
-    telemetry::targets,
     types::{LogId, Vote},
 };
 
@@ -176,7 +175,7 @@ pub(super) async fn compare_with_leader(shared: &Shared) -> bool {
 }
 
 fn warn_of_no_comparison(error: &io::Error) {
-    warn!(target: targets::MEMBERSHIP, %error, "cannot compare this node's log of the membership with the leader's");
+    warn!(%error, "cannot compare this node's log of the membership with the leader's");
 }
 
 /// Stops openraft, erases the log, and reports a fault. The node needs a restart, because its view cannot go back.
@@ -185,7 +184,7 @@ pub(super) async fn give_up_log(shared: &Shared, raft: &Raft) {
     let voters = shared.voter_addrs();
     let epoch = shared.peers.epoch();
     if raft.shutdown().await.is_err() {
-        error!(target: targets::MEMBERSHIP, "Raft did not stop in good order");
+        error!("Raft did not stop in good order");
     }
 
     let erasing = async {
@@ -202,7 +201,7 @@ pub(super) async fn give_up_log(shared: &Shared, raft: &Raft) {
             "{DIVERGED}. It cannot be erased ({error}): check the disk, and start this node again"
         ),
     };
-    error!(target: targets::MEMBERSHIP, "{fault}");
+    error!("{fault}");
 
     // The fault comes last, because it may end the process, and the next process must not find the same log.
     let is_first_fault = shared.state.raft_fault.set(fault).is_ok();

@@ -1,6 +1,6 @@
 //! Lists the founders (Raft voters), and asks the leader to change them.
 
-use dchan_core::{Addr, Founder, FounderChange, MembershipError, NodeId, RequestError};
+use dchan_core::{Addr, Founder, FounderChange, MembershipError, RequestError};
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio::time::timeout;
 
@@ -8,17 +8,8 @@ use crate::{
     leader_client::call_leader,
     network::{CallError, Request, Response, VoterChange},
     state::Shared,
-    telemetry::targets,
     views,
 };
-
-/// The release of a leader, as far as it matters for a change of the voters.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Release {
-    /// Release 0.3 or earlier, which does not check that a change is safe, and knows only [`Request::ChangeVoters`].
-    Old,
-    Current,
-}
 
 /// Returns the voters, sorted by address.
 pub(super) fn list(shared: &Shared) -> Vec<Founder> {
@@ -42,28 +33,18 @@ pub(super) fn list(shared: &Shared) -> Vec<Founder> {
 /// Sends the change to the leader, and retries until the leader has committed or refused it. A refusal proves that
 /// nothing changes, unless an earlier attempt got no response, and so may still be on its way.
 pub(super) async fn change(shared: &Shared, change: FounderChange) -> Result<(), MembershipError> {
-    let FounderChange { added, removed, forced, allows_no_data_dir, .. } = change;
+    let FounderChange { added, removed, allows_no_data_dir, .. } = change;
     // The leader cannot tell a wrong address from a removal that an earlier attempt has made, so it is checked here.
     if let Some(removed) = &removed {
         ensure_is_founder(shared, removed)?;
     }
 
-    let change = VoterChange { added, removed, forced };
-    let mut known_release = None;
+    let change = VoterChange { added, removed, allows_no_data_dir };
     let mut may_be_in_flight = false;
     let mut backoff = shared.backoff(shared.config.times.backoff_max);
     let mut log_backoff = shared.log_backoff();
     loop {
-        let response = match leader_release(shared, &mut known_release).await {
-            Ok(Release::Current) if allows_no_data_dir => {
-                call_leader(shared, Request::ChangeVotersWithoutDataDir(change.clone())).await
-            }
-            Ok(_) => call_leader(shared, Request::ChangeVoters(change.clone())).await,
-            // The change was not sent, so this error must not count below as a request that may be in flight.
-            Err(_) => Err(CallError::NoLeader),
-        };
-
-        match response {
+        match call_leader(shared, Request::ChangeVoters(change.clone())).await {
             Ok(Response::Done) => {
                 // The change is committed, even if this node does not learn of it within the timeout.
                 let _is_known =
@@ -83,7 +64,7 @@ pub(super) async fn change(shared: &Shared, change: FounderChange) -> Result<(),
             Ok(_) | Err(_) => {}
         }
 
-        shared.log_waiting(&mut log_backoff, "a change of the founders");
+        log_backoff.log_waiting("a change of the founders", &shared.config.founders);
         tokio::select! {
             biased;
             () = shared.tasks.stop.cancelled() => return Err(MembershipError::Stopped),
@@ -102,37 +83,6 @@ fn ensure_is_founder(shared: &Shared, removed: &Addr) -> Result<(), MembershipEr
     let known: Vec<_> = founders.iter().map(|founder| founder.addr.as_str()).collect();
     let reason = format!("{removed} is no founder: these are {}", known.join(", "));
     Err(MembershipError::FoundersNotChanged(reason))
-}
-
-/// Asks the known leader for its release, and logs a warning if that is old. Fails if the leader does not answer. If no
-/// leader is known, or this node leads, the release counts as current. `known` caches the result for the last leader
-/// that has answered.
-async fn leader_release(
-    shared: &Shared,
-    known: &mut Option<(NodeId, Release)>,
-) -> Result<Release, CallError> {
-    let Some((id, addr)) = shared.leader().filter(|(id, _)| *id != shared.me.id) else {
-        return Ok(Release::Current);
-    };
-    if let Some((known_id, release)) = *known
-        && known_id == id
-    {
-        return Ok(release);
-    }
-
-    // Releases up to 0.3 answer the request for a profile without one.
-    let profile = shared.peers.profile_of(id, &addr, shared.config.times.request).await?;
-    let release = if profile.is_some() {
-        Release::Current
-    } else {
-        Release::Old
-    };
-    if release == Release::Old {
-        tracing::warn!(target: targets::MEMBERS, leader = %addr, "the leader runs dchan 0.3 or earlier, which does not check that a change of the founders is safe");
-    }
-
-    *known = Some((id, release));
-    Ok(release)
 }
 
 /// Waits until this node's [`list`] reflects a change that the leader has committed.

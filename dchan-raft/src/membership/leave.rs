@@ -12,7 +12,6 @@ use crate::{
     network::{Request, Response},
     state::Shared,
     storage::Raft,
-    telemetry::targets,
     types::Metrics,
 };
 
@@ -49,7 +48,7 @@ pub(super) async fn leave_cluster(
             biased;
             left = remove_self(shared, within) => left,
             () = wait_until_quorum_gone(shared) => {
-                tracing::info!(target: targets::LEAVE, "stays in the membership view: no majority of the founders is left to change it");
+                tracing::info!("stays in the membership view: no majority of the founders is left to change it");
                 Ok(())
             }
         }
@@ -165,7 +164,7 @@ async fn transfer_leadership(shared: &Shared, raft: &Raft) {
             return;
         };
 
-        tracing::info!(target: targets::LEAVE, to = %successor, "transfers leadership");
+        tracing::info!(to = %successor, "transfers leadership");
         if raft.trigger().transfer_leader(successor.0).await.is_err() {
             return;
         }

@@ -16,7 +16,6 @@ use futures::future::join_all;
 use crate::{
     network::{Occupant, Request, Response},
     state::Shared,
-    telemetry::targets,
 };
 
 /// How many other nodes a node without a leader asks for one. Each costs a connection.
@@ -124,7 +123,7 @@ async fn look_for_other_cluster(shared: &Shared) {
     if previous.is_none()
         && let Some(loss) = shared.other_cluster()
     {
-        tracing::error!(target: targets::QUORUM, "{loss}");
+        tracing::error!("{loss}");
     }
 }
 
@@ -178,7 +177,7 @@ async fn ask_neighbours(shared: &Shared) {
     // Some answers may be outdated, so each round picks one at random.
     let chosen = shared.state.rng.lock().choice(named);
     if let Some((id, addr)) = chosen {
-        tracing::debug!(target: targets::LEASE, %addr, "another node names a leader that this node did not know");
+        tracing::debug!(%addr, "another node names a leader that this node did not know");
         // From here on, the search for the leader tries this address in turn with the known founders.
         *shared.peers.referral.lock() = Some((id, addr));
     }

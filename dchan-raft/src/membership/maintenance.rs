@@ -13,7 +13,6 @@ use super::divergence;
 use crate::{
     state::Shared,
     storage::Raft,
-    telemetry::targets,
     types::{Fatal, Metrics},
 };
 
@@ -121,7 +120,7 @@ fn report_failure(shared: &Shared, last: &Metrics) {
     let is_first_fault = shared.state.raft_fault.set(fault).is_ok();
     if is_first_fault {
         shared.state.has_raft_failed.store(true, Relaxed);
-        tracing::error!(target: targets::MAINTENANCE, %error, "Raft has failed: this node has no vote, and opens no channels, until it is restarted. Channels that are open flow on");
+        tracing::error!(%error, "Raft has failed: this node has no vote, and opens no channels, until it is restarted. Channels that are open flow on");
         shared.publish_leader(None, last.current_term);
     }
 }
@@ -136,7 +135,7 @@ fn may_vote(metrics: &Metrics) -> bool {
 /// Triggers a new snapshot without waiting for it, and purges the log entries up to `upto` that a finished snapshot
 /// covers. The remaining entries are purged later.
 async fn compact(raft: &Raft, upto: Option<u64>) {
-    tracing::debug!(target: targets::MAINTENANCE, "the log is compacted for its size");
+    tracing::debug!("the log is compacted for its size");
     // Errors mean that openraft has ended.
     let _ = raft.trigger().snapshot().await;
     if let Some(upto) = upto {

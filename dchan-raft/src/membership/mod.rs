@@ -53,7 +53,7 @@ use crate::{
     network::{PeerClient, SharedView},
     state::{Proposal, Shared, State, Tasks},
     storage::Store,
-    telemetry::{StartReporter, Telemetry, sample, targets},
+    telemetry::{StartReporter, Telemetry, sample},
     views,
 };
 
@@ -403,7 +403,10 @@ impl Membership for RaftMembership {
         let deadline = deadline.max(Instant::now() + MIN_TASK_STOP_TIMEOUT);
         if timeout_at(deadline, self.tasks.wait()).await.is_err() {
             let tasks = self.tasks.len();
-            error!(target: targets::MEMBERSHIP, tasks, "the disk of the data directory does not answer: stops without waiting for it");
+            error!(
+                tasks,
+                "the disk of the data directory does not answer: stops without waiting for it"
+            );
         }
 
         // Release the data directory. The store is still here if the membership was never started.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use openraft::async_runtime::watch::WatchReceiver;
 
-use crate::{state::Shared, telemetry::targets, types::PastVoters};
+use crate::{state::Shared, types::PastVoters};
 
 /// Keeps the record up to date. Waits until this node runs Raft, and returns when Raft ends.
 pub(super) async fn record(shared: Arc<Shared>) {
@@ -36,7 +36,7 @@ pub(super) async fn record(shared: Arc<Shared>) {
         let recorded = *metrics.borrow_watched().membership_config.log_id();
         past.extend(shared.voter_addrs());
         if let Err(error) = shared.store.record_past_voters(past.clone()).await {
-            tracing::warn!(target: targets::MEMBERSHIP, %error, "cannot record that the founders have changed");
+            tracing::warn!(%error, "cannot record that the founders have changed");
         }
 
         while *metrics.borrow_watched().membership_config.log_id() == recorded {
@@ -51,9 +51,5 @@ pub(super) async fn record(shared: Arc<Shared>) {
 async fn ask_leader(shared: &Shared) -> Option<PastVoters> {
     let (id, addr) = shared.leader()?;
     let profile = shared.peers.profile_of(id, &addr, shared.config.times.request).await.ok()?;
-    match profile {
-        Some(profile) => Some(profile.past_voters),
-        // A leader of release 0.3 or earlier keeps no record.
-        None => Some(PastVoters::Unrecorded),
-    }
+    Some(profile.past_voters)
 }

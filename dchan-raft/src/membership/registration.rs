@@ -26,7 +26,7 @@ use crate::{
     leadership::QuorumLossReporter,
     network::{CallError, LeaseStatus, ProcessInstance, Request, Response},
     state::{Shared, raise_version},
-    telemetry::{LogBackoff, targets},
+    telemetry::LogBackoff,
 };
 
 /// The factor by which a watcher's lease renewal interval is longer, because there may be hundreds of watchers. It must
@@ -93,7 +93,7 @@ async fn keep_registered(shared: &Shared) {
                 shared.start_status.set(StartStatus::Registering);
             }
             Err(error) => {
-                tracing::debug!(target: targets::LEASE, %error, "the lease is not renewed");
+                tracing::debug!(%error, "the lease is not renewed");
                 quorum_loss.report_if_due(shared).await;
             }
         }
@@ -117,7 +117,7 @@ async fn keep_registered(shared: &Shared) {
             Ok(Action::Restart(registered)) => {
                 // Each start raises the incarnation by one, so the next start is accepted.
                 if let Err(error) = shared.store.dir().skip_to(registered) {
-                    tracing::error!(target: targets::LEASE, %error, "the next start may be refused too");
+                    tracing::error!(%error, "the next start may be refused too");
                 }
                 shared.state.has_raft_failed.store(true, Relaxed);
                 return give_up(shared, false).await;
@@ -150,7 +150,6 @@ fn warn_of_missing_vote(shared: &Shared, no_vote_warnings: &mut LogBackoff) {
         let addr = &shared.me.addr;
         let voters = shared.voter_addrs();
         tracing::warn!(
-            target: targets::LEASE,
             ?voters,
             "this node is named as a founder, and has no vote. `dchan founders add {addr}` gives it one, and `dchan \
              founders replace OLD {addr}` that of a founder that is gone"
@@ -179,7 +178,7 @@ async fn renew_lease(shared: &Shared) -> Result<Action, CallError> {
     if let Some(fault) = shared.ahead_fault()
         && shared.telemetry().log_limit.pass("ahead").is_some()
     {
-        tracing::error!(target: targets::LEASE, "{fault}");
+        tracing::error!("{fault}");
     }
 
     // This node's cluster has a leader, so no other cluster has taken the place of its founders.
@@ -333,13 +332,13 @@ fn raise_incarnation(shared: &Shared) -> bool {
     match shared.store.dir().raise() {
         Ok(incarnation) => {
             shared.telemetry().set_registration_fault(None);
-            tracing::warn!(target: targets::LEASE, %incarnation, "this node was removed from the cluster, and registers again");
+            tracing::warn!(%incarnation, "this node was removed from the cluster, and registers again");
             true
         }
         Err(error) => {
             if let Some(held) = shared.telemetry().log_limit.pass("raise") {
                 let suppressed = held.lines();
-                tracing::error!(target: targets::LEASE, %error, suppressed, "this node was removed from the cluster, and cannot register again");
+                tracing::error!(%error, suppressed, "this node was removed from the cluster, and cannot register again");
             }
 
             let fault = format!("cannot register again: {error}");
@@ -364,7 +363,7 @@ async fn give_up(shared: &Shared, is_displaced: bool) {
          directory of its own, but keep `queues` and `queue-copies` if they hold jobs that no other node has",
         shared.me.id
     );
-    tracing::error!(target: targets::LEASE, reason, "this node is removed from the cluster, and has no vote");
+    tracing::error!(reason, "this node is removed from the cluster, and has no vote");
 
     shared.state.superseded.send_replace(Some(reason.clone()));
     // An error means that openraft has failed before, for another reason.
@@ -373,7 +372,7 @@ async fn give_up(shared: &Shared, is_displaced: bool) {
     if let Some(raft) = shared.raft.get()
         && raft.shutdown().await.is_err()
     {
-        tracing::error!(target: targets::LEASE, "Raft did not stop in good order");
+        tracing::error!("Raft did not stop in good order");
     }
 }
 
@@ -451,7 +450,7 @@ mod tests {
         assert_eq!(decide(&old, ME, Some("a:1"), 7), Action::Retry);
         let replicated = |replication_addr| LeaseStatus { replication_addr, ..old.clone() };
         let watcher = |addr: Option<&str>| decide(&replicated(addr.map(Into::into)), ME, None, 6);
-        assert_eq!(watcher(Some("a:1")), Action::StopReplication, "an upgraded learner");
+        assert_eq!(watcher(Some("a:1")), Action::StopReplication, "a former learner");
         assert_eq!(watcher(None), Action::Register);
     }
 }

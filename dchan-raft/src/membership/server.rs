@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use dchan_core::{ClusterId, NodeId, Question, Requests, internal::ADDRESS_CLAIM};
+use dchan_core::{NodeId, Question, Requests, internal::ADDRESS_CLAIM};
 use futures::future::BoxFuture;
 use openraft::{
     async_runtime::watch::WatchReceiver,
@@ -26,7 +26,7 @@ use crate::{
     },
     state::Shared,
     storage::{Raft, is_valid_snapshot},
-    telemetry::{Malformed, targets},
+    telemetry::Malformed,
     types::{
         InitialCluster, Snapshot, TypeConfig, answered_vote, encode, wire::AppendEntriesResponse,
     },
@@ -59,8 +59,7 @@ pub(super) async fn run(shared: Arc<Shared>, mut questions: mpsc::Receiver<Quest
 
         // A candidate asks each voter for a summary of its log, and counts no pre-vote without it. So that request is
         // treated as one of Raft.
-        let is_summary = matches!(request, Request::Status) && cluster == Some(Envelope::SUMMARY);
-        let limit = if request.is_raft_rpc() || is_summary {
+        let limit = if request.is_raft_rpc() || matches!(request, Request::Summary) {
             &for_raft
         } else {
             &for_others
@@ -73,11 +72,11 @@ pub(super) async fn run(shared: Arc<Shared>, mut questions: mpsc::Receiver<Quest
         let own = shared.peers.cluster();
         let is_same_cluster = own.is_some() && cluster == own;
         if !is_same_cluster && !request.precedes_membership() {
-            tracing::debug!(target: targets::SERVER, peer = %from, ?cluster, ?own, "a request of another cluster is dropped");
+            tracing::debug!(peer = %from, ?cluster, ?own, "a request of another cluster is dropped");
             continue;
         }
 
-        let response = respond(shared.clone(), from, request, cluster, permit, reply);
+        let response = respond(shared.clone(), from, request, permit, reply);
         poll_then_spawn(&shared, Box::pin(response)).await;
     }
 }
@@ -113,19 +112,15 @@ async fn poll_then_spawn(shared: &Shared, mut response: BoxFuture<'static, ()>) 
     }
 }
 
-/// Handles a request and sends the response, if there is one. Holds the concurrency permit until then. `cluster` is the
-/// id in the envelope. For `Request::Status`, it says instead which kind of response the sender wants: see `status`.
+/// Handles a request and sends the response, if there is one. Holds the concurrency permit until then.
 async fn respond(
     shared: Arc<Shared>,
     from: NodeId,
     request: Request,
-    cluster: Option<ClusterId>,
     permit: OwnedSemaphorePermit,
     reply: oneshot::Sender<Bytes>,
 ) {
-    let response = if matches!(request, Request::Status) {
-        status(&shared, cluster)
-    } else if shared.peers.is_outdated(from, &request) {
+    let response = if shared.peers.is_outdated(from, &request) {
         // The sender has missed a recovery, so openraft must not see its log (protocol rule 57).
         Response::Recovered(shared.recovery_notice())
     } else {
@@ -145,7 +140,7 @@ async fn respond(
         // An error means that the sender no longer waits.
         Ok(bytes) => drop(reply.send(bytes)),
         Err(error) => {
-            tracing::error!(target: targets::SERVER, %error, "a response cannot be encoded");
+            tracing::error!(%error, "a response cannot be encoded");
         }
     }
     drop(permit);
@@ -154,7 +149,20 @@ async fn respond(
 /// Returns the response to a request. Returns `None` for a Raft RPC while openraft is not running (during startup or
 /// shutdown, or after a disk failure), for a pre-vote that must wait, and for an initial cluster that cannot be stored.
 async fn handle_request(shared: &Shared, from: NodeId, request: Request) -> Option<Response> {
+    // A node that has founded a second cluster refuses, so that no further node joins it.
+    if matches!(request, Request::Status | Request::Profile | Request::Summary)
+        && let Some(fault) = shared.state.address_claim.fault()
+    {
+        return Some(Response::Refused(fault));
+    }
+
     match request {
+        Request::Status => Some(Response::Status(cluster_status(shared))),
+        Request::Profile => Some(Response::Profile(shared.profile())),
+        Request::Summary => Some(match divergence::summary(shared) {
+            Ok(summary) => Response::Summary(summary),
+            Err(error) => Response::Refused(error.to_string()),
+        }),
         Request::Recovered(notice) => {
             shared.peers.on_recovery_notice(&notice).await;
             Some(Response::Recovered(shared.recovery_notice()))
@@ -225,27 +233,7 @@ fn on_address_claim(shared: &Shared, claimant: &[u8]) {
 
     let claimant = String::from_utf8_lossy(claimant);
     if let Some(fault) = shared.state.address_claim.record(&claimant) {
-        tracing::error!(target: targets::BOOTSTRAP, "{fault}");
-    }
-}
-
-/// Returns the response to [`Request::Status`] in the form that the sender has asked for, by putting one of the
-/// constants of [`Envelope`] in the place of its cluster id.
-fn status(shared: &Shared, form: Option<ClusterId>) -> Response {
-    // A node that has founded a second cluster refuses, so that no further node joins it.
-    if let Some(fault) = shared.state.address_claim.fault() {
-        return Response::Refused(fault);
-    }
-
-    match form {
-        Some(Envelope::PROFILE) => Response::Profile(shared.profile()),
-        Some(Envelope::SUMMARY) => match divergence::summary(shared) {
-            Ok(summary) => Response::Summary(summary),
-            Err(error) => Response::Refused(error.to_string()),
-        },
-        Some(Envelope::NEWER) => Response::Greeting(cluster_status(shared)),
-        // The sender is of release 0.2 or earlier.
-        _ => Response::Status(cluster_status(shared)),
+        tracing::error!("{fault}");
     }
 }
 
@@ -273,7 +261,7 @@ async fn accept_initial_cluster(shared: &Shared, initial: InitialCluster) -> Opt
     if !has_same_founders || !names_this_node {
         if let Some(held) = shared.telemetry().log_limit.pass("founding") {
             let suppressed = held.lines();
-            tracing::warn!(target: targets::SERVER, ?initial, founders = ?shared.config.founders, suppressed, "founding refused: the lists of founders differ");
+            tracing::warn!(?initial, founders = ?shared.config.founders, suppressed, "founding refused: the lists of founders differ");
         }
         return Some(Response::Refused("the lists of founders differ".into()));
     }
@@ -281,7 +269,7 @@ async fn accept_initial_cluster(shared: &Shared, initial: InitialCluster) -> Opt
     let stored = match shared.store.record_initial_cluster(initial).await {
         Ok(stored) => stored,
         Err(error) => {
-            tracing::error!(target: targets::SERVER, %error, "the initial cluster cannot be stored");
+            tracing::error!(%error, "the initial cluster cannot be stored");
             return None;
         }
     };
@@ -426,9 +414,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_leader_ignores_the_last_term_if_a_node_without_a_vote_has_it() {
         let cluster = Cluster::new(config(3));
-        cluster.net.set_old(1..=3);
         let nodes = cluster.start_founders().await;
-        let learner = cluster.start(4).await;
+        let learner = cluster.start_learner(4).await;
         let shared = learner.raft.shared().unwrap();
         let raft = shared.raft.get().unwrap();
         let _ = shared.scope(raft.append_entries(heartbeat((1 << 62) - 1))).await.unwrap();

@@ -1,5 +1,5 @@
 //! Starts this node, once its cluster is known: as a Raft member, or as a *watcher*, which runs no Raft and is sent the
-//! view. A watcher starts Raft later if it is to become a voter, or if no voter can send it the view.
+//! view. A watcher starts Raft later if it is to become a voter.
 
 use std::{sync::Arc, time::Duration};
 
@@ -14,7 +14,6 @@ use crate::{
     network::NetworkFactory,
     state::Shared,
     storage::{Raft, StateMachine, StoredCluster, storage_error},
-    telemetry::targets,
     types::{Vote, reelection},
     views,
 };
@@ -84,7 +83,7 @@ pub(super) async fn start_raft(
 async fn shut_down_when_stopped(shared: Arc<Shared>, raft: Raft, stopped: CancellationToken) {
     shared.tasks.wait_for_callers().await;
     if raft.shutdown().await.is_err() {
-        tracing::error!(target: targets::MEMBERSHIP, "Raft did not stop in good order");
+        tracing::error!("Raft did not stop in good order");
     }
     stopped.cancel();
 }
@@ -111,9 +110,9 @@ pub(super) fn watch(shared: &Arc<Shared>, stored: &StoredCluster) {
 /// Starts openraft on a watcher when it becomes necessary.
 async fn start_raft_if_needed(shared: Arc<Shared>) {
     shared.state.watching.needs_raft.notified().await;
-    tracing::info!(target: targets::MEMBERSHIP, "runs Raft from now on");
+    tracing::info!("runs Raft from now on");
     if let Err(error) = start_raft(&shared, shared.store.cluster()).await {
-        tracing::error!(target: targets::MEMBERSHIP, %error, "cannot run Raft: this node gets no vote until it is restarted");
+        tracing::error!(%error, "cannot run Raft: this node gets no vote until it is restarted");
     }
 }
 

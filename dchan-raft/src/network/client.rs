@@ -1,7 +1,4 @@
 //! The sending side of requests between nodes. It validates each response before the caller gets it.
-//!
-//! `Request::Status` asks three different things. The sender chooses by putting a constant of `Envelope` in the place
-//! of its cluster id. A release that does not know the constant answers with a plain `Response::Status`.
 
 use std::{sync::Arc, time::Duration};
 
@@ -31,14 +28,6 @@ pub(crate) struct PeerClient {
     pub(crate) telemetry: Arc<Telemetry>,
     /// The leader that another node has named, which may be none of the founders that this node knows.
     pub(crate) referral: Arc<Mutex<Option<(NodeId, Addr)>>>,
-}
-
-/// What a node answers when it is asked for its status.
-#[derive(Debug)]
-pub(crate) struct PeerStatus {
-    pub(crate) status: ClusterStatus,
-    /// Whether the node serves [views](Request::View), which releases 0.1 and 0.2 do not.
-    pub(crate) serves_views: bool,
 }
 
 impl PeerClient {
@@ -73,50 +62,43 @@ impl PeerClient {
         found.is_ok_and(|info| info.id == id)
     }
 
-    /// Asks a node which cluster it belongs to, and whether it serves views.
+    /// Asks a node which cluster it belongs to.
     pub(crate) async fn status_of(
         &self,
         to: NodeId,
         at: &Addr,
         timeout: Duration,
-    ) -> Result<PeerStatus, CallError> {
-        let envelope = Envelope { cluster: Some(Envelope::NEWER), request: Request::Status };
-        match self.send(to, at, envelope, timeout).await? {
-            Response::Greeting(status) => Ok(PeerStatus { status, serves_views: true }),
-            Response::Status(status) => Ok(PeerStatus { status, serves_views: false }),
+    ) -> Result<ClusterStatus, CallError> {
+        match self.call(to, at, Request::Status, timeout).await? {
+            Response::Status(status) => Ok(status),
             _ => Err(CallError::Unexpected),
         }
     }
 
-    /// Asks a node for its profile. Returns `None` if it answers, but is of release 0.3 or earlier.
+    /// Asks a node for its profile.
     pub(crate) async fn profile_of(
         &self,
         to: NodeId,
         at: &Addr,
         timeout: Duration,
-    ) -> Result<Option<Profile>, CallError> {
-        let envelope = Envelope { cluster: Some(Envelope::PROFILE), request: Request::Status };
-        match self.send(to, at, envelope, timeout).await? {
-            Response::Profile(profile) => Ok(Some(profile)),
-            Response::Status(_) => Ok(None),
+    ) -> Result<Profile, CallError> {
+        match self.call(to, at, Request::Profile, timeout).await? {
+            Response::Profile(profile) => Ok(profile),
             _ => Err(CallError::Unexpected),
         }
     }
 
-    /// Asks a node for the summary of its log. Returns `None` if it answers, but there is nothing to compare: it is of
-    /// release 0.5 or earlier, its log is empty, or one of the two logs is from before a recovery of the cluster. Logs
-    /// of different epochs never meet in Raft (see `fence`).
+    /// Asks a node for the summary of its log. Returns `None` if it answers, but there is nothing to compare: its log is
+    /// empty, or one of the two logs is from before a recovery of the cluster. Logs of different epochs never meet in
+    /// Raft (see `fence`).
     pub(crate) async fn summary_of(
         &self,
         to: NodeId,
         at: &Addr,
         timeout: Duration,
     ) -> Result<Option<Summary>, CallError> {
-        let envelope = Envelope { cluster: Some(Envelope::SUMMARY), request: Request::Status };
-        let summary = match self.send(to, at, envelope, timeout).await? {
-            Response::Summary(summary) => summary,
-            Response::Status(_) => return Ok(None),
-            _ => return Err(CallError::Unexpected),
+        let Response::Summary(summary) = self.call(to, at, Request::Summary, timeout).await? else {
+            return Err(CallError::Unexpected);
         };
 
         let their_epoch = summary.log.lineage.last().map(|last| Epoch::of(last.index));
@@ -153,7 +135,7 @@ impl PeerClient {
         Ok(response)
     }
 
-    /// Like [`call`](Self::call), but the caller chooses the cluster id that is sent.
+    /// Sends a request, and decodes and validates its response.
     async fn send(
         &self,
         to: NodeId,

@@ -12,7 +12,7 @@ use dchan_core::NodeId;
 use openraft::async_runtime::watch::WatchReceiver;
 
 use super::{PeerClient, RecoveryNotice, Request};
-use crate::{telemetry::targets, types::Epoch};
+use crate::types::Epoch;
 
 impl PeerClient {
     /// The latest epoch that this node knows of.
@@ -57,17 +57,16 @@ impl PeerClient {
         let epoch = notice.epoch;
         if self.is_voter(self.store.dir().node_id()) {
             tracing::warn!(
-                target: targets::MEMBERSHIP,
                 %epoch,
                 "the cluster was recovered without this node, which gives up its vote and joins the new founders. If \
                  those are gone too, stop it and run `dchan recover` again"
             );
         } else {
-            tracing::info!(target: targets::MEMBERSHIP, %epoch, "the cluster was recovered");
+            tracing::info!(%epoch, "the cluster was recovered");
         }
 
         if let Err(error) = self.store.record_epoch(epoch).await {
-            tracing::warn!(target: targets::MEMBERSHIP, %error, "cannot record the epoch: after a restart this node has to learn it again");
+            tracing::warn!(%error, "cannot record the epoch: after a restart this node has to learn it again");
         }
     }
 

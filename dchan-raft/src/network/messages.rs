@@ -1,4 +1,4 @@
-//! The requests and responses of the membership. They are encoded by position, so no variant or field may move.
+//! The requests and responses of the membership. They are encoded by position.
 
 use bytes::Bytes;
 use dchan_core::{Addr, Boot, ClusterId, Incarnation, NodeId, RequestError, Version};
@@ -10,7 +10,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{ViewRequest, ViewUpdate};
 use crate::types::{
-    Command, Epoch, InitialCluster, PastVoters, SnapshotMeta, TypeConfig, Vote, decode, encode,
+    CodecError, Command, Epoch, InitialCluster, PastVoters, SnapshotMeta, TypeConfig, Vote, decode,
+    encode,
     lineage::{LogSummary, ViewChecksum},
     wire::{AppendEntriesResponse, VoteRequest},
 };
@@ -23,12 +24,15 @@ pub(crate) struct Envelope {
     pub(crate) request: Request,
 }
 
-/// A request from one node to another. Releases up to 0.2 know only the variants up to [`Leave`](Self::Leave),
-/// and release 0.3 those up to [`ChangeVoters`](Self::ChangeVoters).
+/// A request from one node to another.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Request {
     /// Asks which cluster the node belongs to.
     Status,
+    /// Asks for the node's [`Profile`].
+    Profile,
+    /// Asks for the [`Summary`] of the node's log.
+    Summary,
     /// Asks a founder to accept this initial cluster.
     Bootstrap(InitialCluster),
     Append(AppendEntriesRequest<TypeConfig>),
@@ -54,8 +58,6 @@ pub(crate) enum Request {
     RunRaft,
     /// Asks the leader to change the voters.
     ChangeVoters(VoterChange),
-    /// Like `ChangeVoters`, but the new voter needs no data directory.
-    ChangeVotersWithoutDataDir(VoterChange),
     /// Tells a node of the sender's epoch. The response has the node's own epoch.
     Recovered(RecoveryNotice),
     /// Asks a founder to renew the sender's lease with the leader, and to return the leader's response.
@@ -89,8 +91,8 @@ pub(crate) struct Profile {
 pub(crate) struct VoterChange {
     pub(crate) added: Option<Addr>,
     pub(crate) removed: Option<Addr>,
-    /// Whether to make the change even if nodes of release 0.2 or earlier may no longer find the cluster.
-    pub(crate) forced: bool,
+    /// Whether the new voter may be a node without a data directory.
+    pub(crate) allows_no_data_dir: bool,
 }
 
 /// Identifies a process of a node, as the membership view does.
@@ -138,18 +140,13 @@ pub(crate) enum Response {
     /// The outcome is not known yet: the sender should repeat the request.
     Retry,
     Refused(String),
-    /// To `Status` from a [newer](Envelope::NEWER) sender: this node also supports the requests that were added after
-    /// release 0.2.
-    Greeting(ClusterStatus),
     /// To `View`.
     View(ViewUpdate),
     /// To `ViewChanged`: the version that the node has now.
     Watching(Version),
-    /// To `Status` with [`Envelope::PROFILE`].
     Profile(Profile),
     /// To `Recovered`, and to a Raft RPC from a log of an earlier epoch.
     Recovered(RecoveryNotice),
-    /// To `Status` with [`Envelope::SUMMARY`].
     Summary(Summary),
 }
 
@@ -189,7 +186,7 @@ pub(crate) enum CallError {
     #[error(transparent)]
     Request(#[from] RequestError),
     #[error("cannot be encoded or decoded")]
-    Codec(#[from] postcard::Error),
+    Codec(#[from] CodecError),
     #[error("the response does not fit the request")]
     Unexpected,
     #[error("no leader is known")]
@@ -203,26 +200,13 @@ pub(crate) enum CallError {
 }
 
 impl Envelope {
-    /// The cluster id that a sender puts into [`Request::Status`] to announce that it understands
-    /// [`Response::Greeting`]. Releases up to 0.2 ignore the cluster id of that request, and respond with
-    /// [`Response::Status`].
-    pub(crate) const NEWER: ClusterId = ClusterId(u128::MAX);
-
-    /// The cluster id that a sender puts into [`Request::Status`] to ask for a [`Response::Profile`]. Releases up to
-    /// 0.3 respond with [`Response::Status`].
-    pub(crate) const PROFILE: ClusterId = ClusterId(u128::MAX - 1);
-
-    /// The cluster id that a sender puts into [`Request::Status`] to ask for a [`Response::Summary`]. Releases up to
-    /// 0.5 respond with [`Response::Status`].
-    pub(crate) const SUMMARY: ClusterId = ClusterId(u128::MAX - 2);
-
     /// Encodes the request for [`Requests::ask`](dchan_core::Requests::ask), which carries it as opaque bytes.
-    pub(crate) fn encode(&self) -> Result<Bytes, postcard::Error> {
+    pub(crate) fn encode(&self) -> Result<Bytes, CodecError> {
         encode(self)
     }
 
     /// Decodes untrusted bytes. It is an error if some of them are left over.
-    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, postcard::Error> {
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, CodecError> {
         decode(bytes)
     }
 }
@@ -242,7 +226,10 @@ impl Request {
 
     /// Whether this request serves to find or form a cluster, so that its sender may belong to none or to another one.
     pub(crate) fn precedes_membership(&self) -> bool {
-        matches!(self, Request::Status | Request::Bootstrap(_))
+        matches!(
+            self,
+            Request::Status | Request::Profile | Request::Summary | Request::Bootstrap(_)
+        )
     }
 }
 

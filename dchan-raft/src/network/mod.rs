@@ -9,7 +9,7 @@ mod snapshot_assembly;
 pub(crate) mod validate;
 mod views;
 
-pub(crate) use client::{PeerClient, PeerStatus, SharedView};
+pub(crate) use client::{PeerClient, SharedView};
 pub(crate) use messages::{
     CallError, ClusterStatus, Envelope, LeaseStatus, ProcessInstance, Profile, RecoveryNotice,
     Request, Response, SnapshotChunk, Summary, VoterChange,

@@ -34,8 +34,7 @@ impl PeerClient {
         };
 
         // A connection stays open if it was made before that node founded its cluster.
-        let answer = self.status_of(id, addr, within).await;
-        match answer.map(|peer| peer.status) {
+        match self.status_of(id, addr, within).await {
             Ok(ClusterStatus::Joined { cluster, .. }) if Some(cluster) != self.cluster() => {
                 Occupant::OtherCluster
             }

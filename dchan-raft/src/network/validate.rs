@@ -60,10 +60,6 @@ pub(crate) fn request(from: NodeId, request: &Request, term_limit: u64) -> Valid
 pub(crate) fn response(response: &Response, term_limit: u64) -> Validity {
     match response {
         Response::Append(AppendEntriesResponse::HigherVote(found)) => check_term(found, term_limit),
-        Response::Append(AppendEntriesResponse::PartialSuccess(last)) => {
-            // This response has no term to compare with, so the limit stands for any term.
-            check_log_id(last.as_ref(), TERM_AND_INDEX_LIMIT)
-        }
         Response::Vote(rpc) => {
             check_term(&rpc.vote, term_limit)?;
             check_log_id(rpc.last_log_id.as_ref(), TERM_AND_INDEX_LIMIT)

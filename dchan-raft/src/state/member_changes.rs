@@ -18,7 +18,7 @@ use openraft::{
 use parking_lot::Mutex;
 use tokio::sync::{MutexGuard, oneshot};
 
-use crate::{storage::Raft, telemetry::targets, types::StoredMembership};
+use crate::{storage::Raft, types::StoredMembership};
 
 /// The changes that are waiting to be passed to openraft.
 #[derive(Debug, Default)]
@@ -155,7 +155,7 @@ async fn commit(raft: &Raft, changes: &[PendingChange]) -> bool {
 
 /// Logs why changes were not committed.
 fn log_failure(error: &dyn Display) {
-    tracing::debug!(target: targets::MEMBERS, %error, "the members are not changed yet");
+    tracing::debug!(%error, "the members are not changed yet");
 }
 
 /// The new addresses that the changes give to nodes that are in the Raft membership already.

@@ -38,7 +38,7 @@ use crate::{
     QuorumLoss, RaftConfig,
     network::{PeerClient, ProcessInstance, Profile, RecoveryNotice, SnapshotAssembly},
     storage::{Raft, Store},
-    telemetry::{LogBackoff, StartReporter, Telemetry, targets},
+    telemetry::{LogBackoff, StartReporter, Telemetry},
     types::{Metrics, PastVoters, QuietLog, Vote, runtime},
 };
 
@@ -501,9 +501,9 @@ impl Shared {
         let suppressed = held.lines();
         match leader {
             Some(leader) => {
-                tracing::info!(target: targets::MAINTENANCE, %leader, term, suppressed, "leader elected");
+                tracing::info!(%leader, term, suppressed, "leader elected");
             }
-            None => tracing::info!(target: targets::MAINTENANCE, term, suppressed, "no leader"),
+            None => tracing::info!(term, suppressed, "no leader"),
         }
     }
 
@@ -541,19 +541,10 @@ impl Shared {
         std::future::pending().await
     }
 
-    /// Returns the rate limiter for one operation's [`log_waiting`](Self::log_waiting) calls. A normal election
+    /// Returns the rate limiter for the lines of one operation that waits for a leader. A normal election
     /// finishes before the first line is due.
     pub(crate) fn log_backoff(&self) -> LogBackoff {
         LogBackoff::new(self.config.times.election_max * 3)
-    }
-
-    /// Logs that `what` waits for a leader, if a line is due.
-    pub(crate) fn log_waiting(&self, log_backoff: &mut LogBackoff, what: &str) {
-        let Some(time) = log_backoff.due() else {
-            return;
-        };
-        let founders = &self.config.founders;
-        tracing::warn!(target: targets::WAITING, ?founders, ?time, "{what} waits for a majority of the founders");
     }
 
     /// Warns once if this founder has no persistent data directory. Call it when the cluster begins to rely on this
@@ -563,7 +554,6 @@ impl Shared {
             return;
         }
         tracing::warn!(
-            target: targets::MEMBERSHIP,
             "this founder has no data directory: it is a new node each time it starts, and the cluster is lost once a \
              majority of its founders was. Give it one (`data_dir`, `--data`)"
         );

@@ -15,7 +15,7 @@ use tokio::{
 /// A watcher's state in addition to the view. It is no longer updated once the node runs Raft.
 #[derive(Debug, Default)]
 pub(crate) struct Watching {
-    /// The first founder that turned out to serve the view while this node started.
+    /// The first founder of this node's cluster that answered while this node started.
     first_source: OnceLock<(NodeId, Addr)>,
     has_begun: AtomicBool,
     /// The node that pushes view changes to this one.
@@ -33,7 +33,7 @@ pub(crate) struct Watching {
     pub(crate) ahead_since: Mutex<Option<Instant>>,
     /// Notified when the source has pushed changes that leave a gap after this node's view, or may not fit it.
     pub(crate) missed_changes: Notify,
-    /// Notified when this node must run Raft, because it is becoming a voter or no other node can serve the view.
+    /// Notified when this node must run Raft, because it is becoming a voter.
     pub(crate) needs_raft: Notify,
     /// Unlike the rest, a node that runs Raft uses this too.
     pub(crate) refreshes: Refreshes,

@@ -16,8 +16,6 @@ use redb::{BackendError, StorageBackend};
 use tokio_util::sync::CancellationToken;
 use tracing::{error, info};
 
-use crate::telemetry::targets;
-
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Repeats the writes of one store while its disk is full.
@@ -59,7 +57,7 @@ impl FullDisk {
             "the disk of the data directory is full: make room, and this node goes on by itself. It stores no changes \
              of the membership until then ({error})"
         );
-        error!(target: targets::WRITER, "{fault}");
+        error!("{fault}");
 
         let result = loop {
             // The fault is set in each round, because another write that has waited may have cleared it.
@@ -73,7 +71,7 @@ impl FullDisk {
 
         *self.fault.lock() = None;
         if result.is_ok() {
-            info!(target: targets::WRITER, "the disk of the data directory has room again");
+            info!("the disk of the data directory has room again");
         }
         result
     }

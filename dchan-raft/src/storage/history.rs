@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use dchan_core::{Change, Version, View};
 
-use crate::types::encode;
+use crate::types::{CodecError, encode};
 
 /// The maximum number of versions, and of bytes, in the history.
 const MAX_VERSIONS: usize = 4096;
@@ -77,7 +77,7 @@ impl History {
         &mut self,
         view: &View,
         pinned: Option<Version>,
-    ) -> Result<(Version, Bytes), postcard::Error> {
+    ) -> Result<(Version, Bytes), CodecError> {
         if let Some((version, data)) = &self.whole {
             // A watcher that has the first parts of this version can go on with no other. One that has those of an
             // earlier version begins again like a new watcher, and so does not evict the view that others are fetching.

@@ -5,7 +5,7 @@ use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    telemetry::{Malformed, Telemetry, targets},
+    telemetry::{Malformed, Telemetry},
     types::{Command, CommandId, decode},
 };
 
@@ -49,7 +49,7 @@ impl ReplicatedState {
             }
         };
         if self.is_repeated(&command.id) {
-            tracing::debug!(target: targets::STATE_MACHINE, %command, "a repeated command is skipped");
+            tracing::debug!(%command, "a repeated command is skipped");
             return;
         }
 

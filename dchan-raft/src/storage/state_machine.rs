@@ -15,7 +15,7 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::{AppliedView, History, ReplicatedState, Store, snapshot::SnapshotStore};
 use crate::{
-    telemetry::{Telemetry, targets},
+    telemetry::Telemetry,
     types::{Command, LogId, Snapshot, SnapshotMeta, StoredMembership, TypeConfig, decode, encode},
 };
 
@@ -176,7 +176,7 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
             .await?;
 
         self.snapshots.save(meta.clone(), data.clone()).await?;
-        tracing::debug!(target: targets::STATE_MACHINE, bytes = data.len(), %meta, "made a snapshot");
+        tracing::debug!(bytes = data.len(), %meta, "made a snapshot");
         Ok(Snapshot { meta, snapshot: data })
     }
 }

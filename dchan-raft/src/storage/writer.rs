@@ -31,7 +31,7 @@ use super::{
     },
     watermark::AckWatermark,
 };
-use crate::{Writes, telemetry::targets, types::TypeConfig};
+use crate::{Writes, types::TypeConfig};
 
 /// The maximum number of writes in one transaction, which is also the capacity of the queue.
 const MAX_BATCH_WRITES: usize = 1024;
@@ -212,14 +212,16 @@ impl Drop for Writer {
         *queue = None;
         let waited = ended.get_mut().recv_timeout(DROP_TIMEOUT);
         if waited == Err(RecvTimeoutError::Timeout) {
-            tracing::error!(target: targets::WRITER, "the disk of the data directory does not answer: the directory stays locked until it does, or the process ends");
+            tracing::error!(
+                "the disk of the data directory does not answer: the directory stays locked until it does, or the process ends"
+            );
             return;
         }
 
         if let Some(thread) = thread.take()
             && thread.join().is_err()
         {
-            tracing::error!(target: targets::WRITER, "the thread that writes to the data directory has panicked");
+            tracing::error!("the thread that writes to the data directory has panicked");
         }
     }
 }
@@ -291,7 +293,7 @@ impl DatabaseWriter {
             let committed = catch_unwind(AssertUnwindSafe(|| self.transact(&writes)))
                 .unwrap_or_else(|_| Err(io::Error::other("the database has panicked")));
             if let Err(error) = committed {
-                tracing::error!(target: targets::WRITER, %error, "cannot write to the data directory");
+                tracing::error!(%error, "cannot write to the data directory");
                 self.error = Some(error.to_string());
             }
         }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use dchan_core::Addr;
 use tokio::time::Instant;
 
 /// The shortest pause between two lines.
@@ -21,6 +22,13 @@ impl LogBackoff {
     /// For an operation that begins to wait now. The first line is due after `first`.
     pub(crate) fn new(first: Duration) -> Self {
         Self { start: Instant::now(), next: first }
+    }
+
+    /// Logs that `what` waits for a leader among these founders, if a line is due.
+    pub(crate) fn log_waiting(&mut self, what: &str, founders: &[Addr]) {
+        if let Some(time) = self.due() {
+            tracing::warn!(?founders, ?time, "{what} waits for a majority of the founders");
+        }
     }
 
     /// Returns how long the operation has been waiting, if a log line is due. The caller must log it, because this call

@@ -2,7 +2,6 @@
 
 mod log_backoff;
 mod start_status;
-pub(crate) mod targets;
 
 use std::{
     fmt::Display,
@@ -64,7 +63,7 @@ impl Telemetry {
         self.malformed[kind as usize].fetch_add(1, Relaxed);
         if let Some(held) = self.log_limit.pass("malformed") {
             let suppressed = held.lines();
-            tracing::warn!(target: targets::PEERS, what = Malformed::LABELS[kind as usize], %error, suppressed, "malformed: ignored");
+            tracing::warn!(what = Malformed::LABELS[kind as usize], %error, suppressed, "malformed: ignored");
         }
     }
 
@@ -73,7 +72,7 @@ impl Telemetry {
         self.refused_requests.fetch_add(1, Relaxed);
         if let Some(held) = self.log_limit.pass("busy") {
             let suppressed = held.lines();
-            tracing::warn!(target: targets::PEERS, suppressed, "too many questions at a time: one is not answered");
+            tracing::warn!(suppressed, "too many questions at a time: one is not answered");
         }
     }
 

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use dchan_core::{Boot, Change, NodeId};
 use serde::{Deserialize, Serialize};
 
-use super::{decode, encode};
+use super::{CodecError, decode, encode};
 
 /// The content of a log entry: changes to the membership view that one node proposes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -37,12 +37,12 @@ impl CommandId {
 
 impl Command {
     /// Encodes the changes, which are applied together and in this order.
-    pub(crate) fn new(id: CommandId, changes: &[Change]) -> Result<Self, postcard::Error> {
+    pub(crate) fn new(id: CommandId, changes: &[Change]) -> Result<Self, CodecError> {
         Ok(Self { id, changes: encode(&changes)? })
     }
 
     /// Decodes the changes. An error means that the node that proposed them has sent invalid bytes.
-    pub(crate) fn decode_changes(&self) -> Result<Vec<Change>, postcard::Error> {
+    pub(crate) fn decode_changes(&self) -> Result<Vec<Change>, CodecError> {
         decode(&self.changes)
     }
 }

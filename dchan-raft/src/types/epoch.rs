@@ -8,8 +8,7 @@ use serde::{Deserialize, Serialize};
 /// The generation of a cluster's history, which each [recovery](crate::Recovery) raises. It works as a fencing token.
 ///
 /// The epoch is the upper half of log indexes, terms and view versions. A recovery raises all three to the first number
-/// of its epoch, so that they exceed everything that the lost founders may have used. Nodes of releases without epochs
-/// therefore follow a recovered cluster too.
+/// of its epoch, so that they exceed everything that the lost founders may have used.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Epoch(u32);
 

@@ -11,7 +11,7 @@ pub(crate) mod reelection;
 pub(crate) mod runtime;
 pub(crate) mod wire;
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, convert::Infallible};
 
 use bytes::Bytes;
 use dchan_core::{Addr, ClusterId, NodeId, Version};
@@ -62,12 +62,31 @@ impl InitialCluster {
     }
 }
 
+/// Why a value cannot be encoded or decoded.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum CodecError {
+    #[error("a value cannot be encoded")]
+    Encode(#[from] postcard::SerializerError<Infallible, Infallible>),
+    #[error("the bytes are not a valid value")]
+    Decode,
+}
+
 /// Encodes a value for the disk or for another node. [`decode`] is the inverse.
-pub(crate) fn encode<T: Serialize>(value: &T) -> Result<Bytes, postcard::Error> {
-    postcard::to_stdvec(value).map(Bytes::from)
+pub(crate) fn encode<T: Serialize>(value: &T) -> Result<Bytes, CodecError> {
+    Ok(postcard::to_vec(value)?.into())
+}
+
+/// Encodes a value behind the bytes in a buffer. After an error, the buffer is empty.
+pub(crate) fn append_encoded(
+    value: &impl Serialize,
+    buffer: &mut Vec<u8>,
+) -> Result<(), CodecError> {
+    // A `Vec` as the flavor copies a payload at once, whereas `to_extend` iterates over its bytes.
+    *buffer = postcard::serialize_with_flavor(value, std::mem::take(buffer))?;
+    Ok(())
 }
 
 /// Decodes untrusted bytes. It is an error if some of them are left over.
-pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, postcard::Error> {
-    dchan_core::decode(bytes).ok_or(postcard::Error::SerdeDeCustom)
+pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
+    dchan_core::decode(bytes).ok_or(CodecError::Decode)
 }

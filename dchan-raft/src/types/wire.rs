@@ -1,4 +1,4 @@
-//! The Raft messages whose bytes differ from those of openraft's types. Every release sends and expects these.
+//! The Raft messages that say less than openraft's types, so that a receiver has less to validate.
 
 use openraft::{
     RaftTypeConfig,
@@ -54,8 +54,6 @@ impl<C: RaftTypeConfig> From<raft::VoteRequest<C>> for VoteRequest<C> {
 #[serde(bound = "")]
 pub(crate) enum AppendEntriesResponse<C: RaftTypeConfig> {
     Success,
-    /// The follower has taken the entries up to this one only. No release sends this.
-    PartialSuccess(Option<LogIdOf<C>>),
     /// The follower lacks the entry before those of the request.
     Conflict,
     HigherVote(VoteOf<C>),
@@ -71,8 +69,6 @@ impl<C: RaftTypeConfig> AppendEntriesResponse<C> {
     ) -> Option<AppendResult<C>> {
         match self {
             Self::Success => Some(Ok(last)),
-            Self::PartialSuccess(upto) if prev <= upto && upto <= last => Some(Ok(upto)),
-            Self::PartialSuccess(_) => None,
             Self::Conflict => {
                 // A request that begins at the start of the log has no previous entry that the follower could lack.
                 let log_id = prev?;

@@ -16,7 +16,6 @@ use super::{
 use crate::{
     network::{Request, Response, ViewUpdate},
     state::{Notification, Shared, WatcherProgress, Watchers},
-    telemetry::targets,
 };
 
 /// Pushes changes to this node's watchers, once this node runs Raft. A watcher that does not respond is dropped, and
@@ -105,7 +104,7 @@ async fn notify(
         // The watcher has another source, or has found a gap and subscribes again.
         Ok(_) => None,
         Err(error) => {
-            tracing::debug!(target: targets::VIEWS, peer = %id, %error, "a node is not told of changes");
+            tracing::debug!(peer = %id, %error, "a node is not told of changes");
             None
         }
     }

@@ -8,7 +8,6 @@ use super::update;
 use crate::{
     network::{CallError, Request, Response, ViewRequest},
     state::Shared,
-    telemetry::targets,
 };
 
 /// Returns the version of the leader's view. `None` if this node leads, or no leader answers.
@@ -27,7 +26,7 @@ pub(crate) async fn refresh(shared: &Shared) -> Option<Version> {
     let number = refreshes.begun.fetch_add(1, SeqCst) + 1;
     let answer = ask_leader(shared, id, &addr).await;
     if let Err(error) = &answer {
-        tracing::debug!(target: targets::VIEWS, peer = %id, %error, "no current view from the leader");
+        tracing::debug!(peer = %id, %error, "no current view from the leader");
     }
 
     last.number = number;
@@ -38,11 +37,6 @@ pub(crate) async fn refresh(shared: &Shared) -> Option<Version> {
 /// Requests the changes that this node's view lacks, and returns the version that they lead to.
 async fn ask_leader(shared: &Shared, id: NodeId, addr: &Addr) -> Result<Version, CallError> {
     let timeout = shared.config.times.request;
-    // A node with Raft may follow a leader of release 0.2 or earlier, which would report the request as malformed.
-    if shared.raft.initialized() && !shared.peers.status_of(id, addr, timeout).await?.serves_views {
-        return Err(CallError::Unexpected);
-    }
-
     let own = shared.view().version;
     let request = ViewRequest { since: Some(own), until: own, part: None, follows: false };
     let Response::View(changed) =

@@ -9,7 +9,7 @@
 //! failed.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     sync::{Arc, atomic::Ordering::Relaxed},
     time::Duration,
 };
@@ -23,7 +23,6 @@ use super::{pacer::max_batch_delay, update};
 use crate::{
     network::{CallError, Request, Response, ViewPart, ViewRequest, ViewUpdate},
     state::Shared,
-    telemetry::targets,
 };
 
 /// How long a new node gets its updates from the leader before it switches to a follower. A short-lived process that
@@ -94,7 +93,7 @@ pub(crate) async fn fetch_voters(shared: &Shared) {
     };
     // Every update of the view names the voters, and applying it stores them.
     if let Err(error) = fetch(shared, &leader, EMPTY_VIEW, FetchMode::Once).await {
-        tracing::debug!(target: targets::VIEWS, peer = %leader.0, %error, "no voters from the leader");
+        tracing::debug!(peer = %leader.0, %error, "no voters from the leader");
     }
 }
 
@@ -138,8 +137,7 @@ async fn fetch_own_changes(shared: &Shared) {
             continue;
         }
 
-        // The leader has the change, but may run release 0.2 or earlier, which does not serve views. So it is
-        // preferred only until it has failed.
+        // The leader has the change, but may be gone or out of reach. So it is preferred only until it has failed.
         let leader = shared.state.leader_hint.lock().leader().or_else(|| shared.leader());
         let node = match leader {
             Some((id, addr)) if !failures.contains_key(&id) => Some((id, addr)),
@@ -162,7 +160,7 @@ async fn fetch_own_changes(shared: &Shared) {
             if let Some((id, _)) = &node {
                 *failures.entry(*id).or_default() += 1;
             }
-            tracing::debug!(target: targets::VIEWS, %error, "a change is committed, and not in the view yet");
+            tracing::debug!(%error, "a change is committed, and not in the view yet");
 
             // Another node may push the change before the next attempt.
             let mut view = shared.peers.view.subscribe();
@@ -182,7 +180,6 @@ async fn stay_subscribed(shared: &Shared) {
 
     let mut pause = LEADER_SOURCE_DURATION;
     let mut failures = Failures::default();
-    let mut voters_without_views = BTreeSet::new();
     let mut backoff = shared.backoff(shared.config.times.backoff_max);
     loop {
         // Each of these events leads to a new subscription, which also fetches what the view lacks.
@@ -214,25 +211,13 @@ async fn stay_subscribed(shared: &Shared) {
             Ok(()) => {
                 pause = RESYNC_INTERVAL;
                 failures.clear();
-                voters_without_views.clear();
                 backoff = shared.backoff(shared.config.times.backoff_max);
             }
             Err(error) => {
                 let id = source.0;
-                tracing::debug!(target: targets::VIEWS, peer = %id, %error, "no view from this node");
+                tracing::debug!(peer = %id, %error, "no view from this node");
                 pause = backoff.next_wait();
                 *failures.entry(id).or_default() += 1;
-
-                // If all voters run release 0.2 or earlier, this node can get the view only by running Raft itself.
-                if serves_no_views(shared, &source).await {
-                    voters_without_views.insert(id);
-                }
-                let voters = watching.voters();
-                if !voters.is_empty()
-                    && voters.iter().all(|(id, _)| voters_without_views.contains(id))
-                {
-                    watching.needs_raft.notify_one();
-                }
             }
         }
     }
@@ -259,12 +244,6 @@ async fn wait_for_source_loss(shared: &Shared) {
 
     // The links are no longer published, because the node has stopped.
     std::future::pending().await
-}
-
-/// Returns whether a node responds like release 0.2 or earlier, which does not serve views.
-async fn serves_no_views(shared: &Shared, (id, addr): &(NodeId, Addr)) -> bool {
-    let status = shared.peers.status_of(*id, addr, shared.config.times.request).await;
-    status.is_ok_and(|peer| !peer.serves_views)
 }
 
 /// Waits until this node's view has lagged for too long behind a version that the leader has reported.
@@ -434,11 +413,11 @@ async fn record_voters(shared: &Shared) {
         let voters = known.borrow_and_update().nodes.clone();
         let addrs = voters.into_iter().map(|(_, addr)| addr).collect();
         if let Err(error) = shared.store.record_voters(addrs).await {
-            tracing::warn!(target: targets::VIEWS, %error, "cannot record the founders: after a restart this node looks for those of its settings");
+            tracing::warn!(%error, "cannot record the founders: after a restart this node looks for those of its settings");
         }
 
         if let Err(error) = shared.store.record_epoch(shared.peers.epoch()).await {
-            tracing::warn!(target: targets::VIEWS, %error, "cannot record the epoch: after a restart this node has to learn it again");
+            tracing::warn!(%error, "cannot record the epoch: after a restart this node has to learn it again");
         }
     }
     std::future::pending().await

@@ -25,7 +25,7 @@ use super::{
 };
 use crate::group::{
     config::GroupConfig,
-    types::{GroupId, MemberId, TARGET},
+    types::{GroupId, MemberId},
 };
 
 /// The name of the group's directory in a node's data directory.
@@ -216,7 +216,7 @@ impl Home {
             for old_number in earlier.iter().rev().skip(max_kept - 1) {
                 let old = format!("{prefix}{old_number}");
                 self.remove_dir(&old)?;
-                warn!(target: TARGET, path = %self.path.join(old).display(), "an older damaged copy of the replicated queues is deleted");
+                warn!(path = %self.path.join(old).display(), "an older damaged copy of the replicated queues is deleted");
             }
         }
 

@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{
     group::types::{Entry, GroupId, LogId, MemberId, Vote, capacity_for, size_of_entry},
-    types::decode,
+    types::{append_encoded, decode},
 };
 
 /// The length of what precedes a record's body: its length and its checksum.
@@ -81,7 +81,7 @@ pub(crate) fn encode(
     // The header depends on the body, so it is filled in afterwards.
     let start = buffer.len();
     buffer.extend_from_slice(&[0; HEADER_LEN]);
-    postcard::to_io(record, &mut *buffer).map_err(io::Error::other)?;
+    append_encoded(record, buffer).map_err(io::Error::other)?;
 
     let (header, body) = buffer[start..].split_at_mut(HEADER_LEN);
     header[..4].copy_from_slice(&(body.len() as u32).to_le_bytes());

@@ -11,7 +11,10 @@ use dchan_core::internal::{
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::failure::{classify_read_error, damaged, in_file, unsupported};
-use crate::{group::types::PREFIX, types::decode};
+use crate::{
+    group::types::PREFIX,
+    types::{append_encoded, decode},
+};
 
 /// A file that is longer is damaged.
 const MAX_LEN: u64 = 1 << 16;
@@ -68,7 +71,7 @@ pub(crate) fn write(
 /// Encodes a value between the prefix and a checksum, which also covers the name of its file.
 pub(crate) fn seal(name: &str, value: &impl Serialize) -> io::Result<Vec<u8>> {
     let mut bytes = PREFIX.to_vec();
-    postcard::to_io(value, &mut bytes).map_err(io::Error::other)?;
+    append_encoded(value, &mut bytes).map_err(io::Error::other)?;
     bytes.extend_from_slice(&checksum(name, &bytes));
     Ok(bytes)
 }

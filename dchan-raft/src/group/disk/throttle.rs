@@ -10,7 +10,6 @@ use tokio::time::Instant;
 use tracing::debug;
 
 use super::Disk;
-use crate::group::types::TARGET;
 
 /// A pause is so many times as long as the step before it.
 const PAUSE_FACTOR: u32 = 4;
@@ -52,7 +51,7 @@ impl Throttle {
     pub(crate) fn free(&mut self, file: File) {
         // Closing the file frees the rest, also after an error.
         if let Err(error) = self.shorten_in_steps(&file) {
-            debug!(target: TARGET, %error, "a deleted file is freed at once");
+            debug!(%error, "a deleted file is freed at once");
         }
     }
 

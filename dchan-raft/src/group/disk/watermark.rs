@@ -25,7 +25,7 @@ const NAME: &str = "mark";
 /// The size of a slot, in bytes. Each slot has a sector of its own.
 const SLOT_BYTES: usize = 512;
 
-/// Where the id of the committed entry is in a slot. Release 0.4 neither reads nor changes it.
+/// Where the id of the committed entry is in a slot. A file that dchan 0.4 has written lacks this half.
 const COMMITTED_AT: usize = SLOT_BYTES / 2;
 
 /// A position in the log. Later positions compare as greater.

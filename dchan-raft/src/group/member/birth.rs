@@ -33,7 +33,7 @@ use crate::{
             messages::{Bind, CopyState, Report, Request, Response, Rpc, Standing},
         },
         status::FoundError,
-        types::{GroupId, Host, MemberId, TARGET},
+        types::{GroupId, Host, MemberId},
     },
     types::election_hold::DISK_TIMEOUT,
 };
@@ -69,7 +69,7 @@ struct Surveyed {
 enum Survey {
     /// A participant knows a group, and this node has learned of it.
     GroupExists,
-    /// Nobody knows a group. These are the participants that can keep a replica, this node first.
+    /// Nobody knows a group. These are the participants, this node first.
     NoGroup(Vec<Surveyed>),
 }
 
@@ -253,10 +253,7 @@ async fn survey(
     let mut first_error = None;
     for (participant, answer) in participants.iter().zip(answers) {
         match check_answer(participant, answer, epoch, may_be_starting) {
-            Ok(Some(report)) => {
-                surveyed.push(Surveyed { participant: participant.clone(), report })
-            }
-            Ok(None) => {}
+            Ok(report) => surveyed.push(Surveyed { participant: participant.clone(), report }),
             // An error that waiting does not cure is reported before any other.
             Err(error @ AttemptError::Final(FoundError::Unable(_))) => return Err(error),
             Err(error) => first_error = first_error.or(Some(error)),
@@ -269,13 +266,13 @@ async fn survey(
     }
 }
 
-/// Returns the report of a participant that is ready for a birth, or `None` for a node that need not take part.
+/// Returns the report of a participant that is ready for a birth.
 fn check_answer(
     participant: &Participant,
     answer: Result<Report, AskError>,
     epoch: u32,
     may_be_starting: bool,
-) -> Result<Option<Report>, AttemptError> {
+) -> Result<Report, AttemptError> {
     let role = if participant.is_founder { "founder" } else { "node" };
     let name = format!("the {role} {}", participant.addr);
     let explain = |reason: &str| {
@@ -285,22 +282,18 @@ fn check_answer(
     let give_up = |reason: &str| AttemptError::Final(FoundError::Unanswered(explain(reason)));
 
     match answer {
-        Ok(report) if is_ready(&report, epoch) => Ok(Some(report)),
+        Ok(report) if is_ready(&report, epoch) => Ok(report),
         Ok(report) => Err(retry(report.fault.as_deref().unwrap_or("it is not ready"))),
         Err(AskError::NoService) if !participant.is_listed => Err(give_up("it is down")),
         Err(AskError::NoService) if !participant.has_directory => {
             Err(AttemptError::Final(FoundError::Unable(format!(
-                "{name} cannot keep replicated queues: start it with a data directory, and with this version of dchan"
+                "{name} cannot keep replicated queues: start it with a data directory (`dchan node --data DIR`, or \
+                 `Builder::data_dir`)"
             ))))
         }
         Err(AskError::NoService) if may_be_starting => Err(retry("it is not ready")),
-        // Nothing tells these causes apart. Two of them pass by themselves, so the error is not `Unable`.
-        Err(AskError::NoService) if participant.is_founder => Err(give_up(
-            "it is starting or stopping, or runs an earlier version of dchan and needs an upgrade",
-        )),
-        // The node is taken for one of an earlier release, which cannot know a group. It is no founder, so the group
-        // does not need it either.
-        Err(AskError::NoService) => Ok(None),
+        // Both causes pass by themselves, so the error is not `Unable`.
+        Err(AskError::NoService) => Err(give_up("it is starting or stopping")),
         Err(error) => Err(give_up(&error.to_string())),
     }
 }
@@ -437,7 +430,7 @@ async fn announce(engine: &Engine, group: GroupId, voters: &BTreeMap<MemberId, H
     });
     for answer in join_all(telling).await {
         if let Err(error) = answer {
-            debug!(target: TARGET, %error, "a first voter has not begun yet");
+            debug!(%error, "a first voter has not begun yet");
         }
     }
 
@@ -447,7 +440,7 @@ async fn announce(engine: &Engine, group: GroupId, voters: &BTreeMap<MemberId, H
     let with_pre_vote = true;
     let triggered = engine.scope(running.raft.trigger().elect(with_pre_vote)).await;
     if let Err(error) = triggered {
-        debug!(target: TARGET, %error, "the first election has not begun");
+        debug!(%error, "the first election has not begun");
     }
 }
 

@@ -26,12 +26,12 @@ use super::{
 };
 use crate::group::{
     network::{
-        AskError, ask, comparing_process,
+        AskError, ask,
         followers::Follower,
         messages::{CopyState, Report, Request, Response, Rpc},
     },
     status::{Replica, ReplicaState},
-    types::{Data, Host, LogId, MemberId, StoredMembership, TARGET},
+    types::{Data, Host, LogId, MemberId, StoredMembership},
 };
 
 /// A leader hands over if its writes are so many times slower than those of a majority.
@@ -141,7 +141,7 @@ async fn open_term(engine: &Engine, running: &Running, term: &Arc<Leadership>) -
             metrics.changed().await.ok()?;
         }
         term.write(Data::Established).await.ok()?;
-        info!(target: TARGET, group = %running.store.group, "the group of the replicated queues is founded");
+        info!(group = %running.store.group, "the group of the replicated queues is founded");
     }
 
     // Before it takes any job, this node stores that the group exists, and announces that with its tag.
@@ -222,7 +222,7 @@ impl Duties<'_> {
         let founders = match self.engine.node.founders().await {
             Ok(founders) => founders,
             Err(error) => {
-                debug!(target: TARGET, %error, "the founders are unknown");
+                debug!(%error, "the founders are unknown");
                 return NextRound::Later;
             }
         };
@@ -280,11 +280,11 @@ impl Duties<'_> {
         };
         if let Some(successor) = any_successor.or_else(|| self.faster_successor()) {
             if let Some(reason) = disk.slowness() {
-                warn!(target: TARGET, reason, "the disk of this node is too slow to lead the replicated queues");
+                warn!(reason, "the disk of this node is too slow to lead the replicated queues");
             }
             self.term.hand_over(successor).await;
         } else if let Some(successor) = self.successor_with_space() {
-            warn!(target: TARGET, "the disk of this node is too full to lead the replicated queues");
+            warn!("the disk of this node is too full to lead the replicated queues");
             self.term.hand_over(successor).await;
         }
     }
@@ -382,14 +382,14 @@ impl Duties<'_> {
                 return Finding::missing(configured, "it is down".into());
             }
             Err(AskError::NoService) if configured.is_none() => {
-                let reason = "it has no data directory, or runs an earlier version of dchan";
+                let reason = "it has no data directory, or is starting";
                 return Finding::missing(None, reason.into());
             }
             Err(error) => return Finding::missing(configured, error.to_string()),
         };
 
         if self.is_ours(&report) {
-            // A node of a recent release notices by itself that it has another node's replica, unless that replica is empty.
+            // A node notices by itself that it has another node's replica, unless that replica is empty.
             if self.is_elsewhere(report.member, founder.id) {
                 let reason = "it has the copy of another node: stop it, and move its directory `replicated` away";
                 return Finding::missing(None, reason.into());
@@ -420,12 +420,6 @@ impl Duties<'_> {
     /// Asks a founder for its report. If it has no usable replica, invites it and returns its report after that.
     async fn survey_or_invite(&self, node: NodeId) -> Result<Report, AskError> {
         let report = self.ask_for_report(node, Request::Survey).await?;
-        let needed_version = self.running.store.applied.lock().state.version_any();
-        if report.version < needed_version {
-            return Err(AskError::Refused(
-                "its dchan is too old for the format of the queues: upgrade it".into(),
-            ));
-        }
         self.stop_if_diverged(node, &report).await?;
 
         let needs_replica = !self.is_ours(&report) && report.copy != CopyState::Unavailable;
@@ -446,10 +440,6 @@ impl Duties<'_> {
     /// files when it is invited or dismissed. An error means that the replica may have such entries.
     async fn stop_if_diverged(&self, node: NodeId, report: &Report) -> Result<(), AskError> {
         if !self.is_ours(report) {
-            return Ok(());
-        }
-        if comparing_process(&self.engine.node, node)?.is_none() {
-            // A node of release 0.5 or earlier cannot describe its log.
             return Ok(());
         }
 
@@ -569,15 +559,15 @@ impl Duties<'_> {
                 let changed = self.running.members();
                 let voters = changed.voter_ids().count();
                 let learners = changed.nodes().count() - voters;
-                info!(target: TARGET, voters, learners, "the members of the replicated queues have changed");
+                info!(voters, learners, "the members of the replicated queues have changed");
                 NextRound::Soon
             }
             Ok(Err(error)) => {
-                debug!(target: TARGET, %error, "the members have not changed");
+                debug!(%error, "the members have not changed");
                 NextRound::Later
             }
             Err(_) => {
-                debug!(target: TARGET, "the change of the members is not committed yet");
+                debug!("the change of the members is not committed yet");
                 NextRound::Later
             }
         }
@@ -606,7 +596,7 @@ impl Duties<'_> {
         let dismissing = others.iter().map(|(node, _)| self.dismiss(*node, since));
         for answer in join_all(dismissing).await {
             if let Err(error) = answer {
-                debug!(target: TARGET, %error, "a former member keeps its copy");
+                debug!(%error, "a former member keeps its copy");
             }
         }
     }

@@ -115,7 +115,6 @@ impl Engine {
         let (orders, received) = mpsc::channel(MAX_ORDERS);
         // This stands in until the supervisor publishes its first report. The id 0 is that of no member.
         let report = Report {
-            version: state_type.version,
             standing: Standing::Unread,
             copy: CopyState::Unavailable,
             member: 0,
@@ -230,10 +229,9 @@ impl Engine {
     /// Returns what this member tells its leader with each answer. `is_leaving` asks the leader not to hand over to
     /// this member.
     pub(super) fn condition(&self, disk: &Disk) -> Condition {
-        let version = self.state_type.version;
         // A member whose reads hang is as unfit to lead as one that is about to shut down.
         let is_leaving = self.is_leaving() || disk.reads.hanging().is_some();
-        Condition { version, free: disk.free(), reserve: disk.reserve(), is_leaving }
+        Condition { free: disk.free(), reserve: disk.reserve(), is_leaving }
     }
 
     pub(super) fn epoch(&self) -> u32 {

@@ -20,7 +20,6 @@ use super::running::Running;
 use crate::group::{
     disk::{Disk, failure::is_damage},
     store::compaction::Compaction,
-    types::TARGET,
 };
 
 /// The interval at which the watermark is fsynced, the free space is measured, and a checkpoint is considered.
@@ -117,10 +116,14 @@ async fn report_disk(disk: &Disk, timers: &Timers) -> Infallible {
         if let Some(reason) = disk.slowness()
             && log_limit.pass("slow").is_some()
         {
-            warn!(target: TARGET, reason, "the disk under the replicated queues is slow: check it");
+            warn!(reason, "the disk under the replicated queues is slow: check it");
         }
         if disk.lacks_space() && log_limit.pass("full").is_some() {
-            warn!(target: TARGET, free = disk.free(), needed = disk.reserve(), "the disk under the replicated queues is nearly full: make room on it");
+            warn!(
+                free = disk.free(),
+                needed = disk.reserve(),
+                "the disk under the replicated queues is nearly full: make room on it"
+            );
         }
     }
 }
@@ -266,7 +269,7 @@ impl Compactor<'_> {
 
         match written {
             Ok(bytes) => {
-                debug!(target: TARGET, bytes, ?time, "a checkpoint is written");
+                debug!(bytes, ?time, "a checkpoint is written");
                 self.has_failed = false;
                 Ok(time)
             }
@@ -276,7 +279,7 @@ impl Compactor<'_> {
             // After any other error, such as a full disk, the log still has all entries, and the replica goes on.
             Err(error) => {
                 if !self.has_failed {
-                    warn!(target: TARGET, %error, "cannot write a checkpoint of the replicated queues, so their log grows: make room on the disk");
+                    warn!(%error, "cannot write a checkpoint of the replicated queues, so their log grows: make room on the disk");
                 }
                 self.has_failed = true;
                 Ok(TICK + FAILED_CHECKPOINT_BACKOFF * time)

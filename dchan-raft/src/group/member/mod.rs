@@ -20,5 +20,4 @@ pub(crate) mod server;
 mod stalls;
 mod succession;
 pub(crate) mod supervisor;
-pub(super) mod versions;
 mod voters;

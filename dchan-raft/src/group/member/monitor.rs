@@ -22,7 +22,7 @@ use crate::{
     group::{
         disk::failure::Failure,
         status::Status,
-        types::{Host, StoredMembership, TARGET, Vote},
+        types::{Host, StoredMembership, Vote},
     },
     types::reelection,
 };
@@ -218,7 +218,7 @@ fn begin_term(engine: &Engine, running: &Running, vote: Vote) -> Arc<Leadership>
     });
 
     *running.term.lock() = Some(term.clone());
-    info!(target: TARGET, term = term.term(), "this node leads the replicated queues");
+    info!(term = term.term(), "this node leads the replicated queues");
     term
 }
 
@@ -226,5 +226,5 @@ fn end_term(engine: &Engine, running: &Running, term: &Leadership) {
     term.ended.cancel();
     *running.term.lock() = None;
     engine.update_status(Status::forget_replicas);
-    info!(target: TARGET, term = term.term(), "this node no longer leads the replicated queues");
+    info!(term = term.term(), "this node no longer leads the replicated queues");
 }

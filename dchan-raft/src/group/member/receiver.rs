@@ -22,7 +22,7 @@ use crate::group::{
         Store,
         transfer::{Incoming, Part, Received},
     },
-    types::{TARGET, Vote},
+    types::Vote,
 };
 
 /// How long an incomplete snapshot is kept after its last part.
@@ -90,7 +90,9 @@ impl SnapshotReceiver {
         let is_full = outcome == OfferOutcome::NoSpace;
         let was_full = self.is_full.swap(is_full, Relaxed);
         if is_full && !was_full {
-            warn!(target: TARGET, "this node has no room for a snapshot of the replicated queues: `dchan founders` shows how much it needs");
+            warn!(
+                "this node has no room for a snapshot of the replicated queues: `dchan founders` shows how much it needs"
+            );
         }
         Ok(outcome)
     }
@@ -125,7 +127,7 @@ impl SnapshotReceiver {
         {
             let has_warned = self.has_warned.swap(true, Relaxed);
             if !has_warned {
-                warn!(target: TARGET, %error, "this node cannot catch up with the replicated queues: start the version of dchan that their leader runs");
+                warn!(%error, "this node cannot catch up with the replicated queues: start the version of dchan that their leader runs");
             }
         }
         loaded

@@ -26,7 +26,7 @@ use crate::{
             validate::CONTRADICTION,
         },
         store::raft_storage::{Snapshot, SnapshotData},
-        types::{GroupId, MemberId, TARGET, TypeConfig, Vote, batch_of, size_of_entry},
+        types::{GroupId, MemberId, TypeConfig, Vote, batch_of, size_of_entry},
     },
     types::{
         answered_vote,
@@ -47,7 +47,7 @@ pub(crate) fn serve(engine: &Arc<Engine>) {
         let weak_engine = Arc::downgrade(engine);
         let handler = move |bytes: Bytes| Box::pin(answer_bytes(weak_engine.clone(), bytes));
         if let Err(error) = engine.node.serve_nodes_to_the_end(service, handler) {
-            debug!(target: TARGET, %error, service, "a service is not offered");
+            debug!(%error, service, "a service is not offered");
         }
     }
 }

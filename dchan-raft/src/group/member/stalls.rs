@@ -10,11 +10,7 @@ use dchan_core::{Founder, NodeId};
 use tokio::time::Instant;
 use tracing::warn;
 
-use crate::group::{
-    network::followers::Followers,
-    status::ReplicaState,
-    types::{MemberId, TARGET},
-};
+use crate::group::{network::followers::Followers, status::ReplicaState, types::MemberId};
 
 /// For how long a founder may be behind without any progress.
 const MAX_STALL: Duration = Duration::from_secs(20);
@@ -65,7 +61,7 @@ impl Stalls {
         if let ReplicaState::Missing(reason) = state
             && !was_stalled
         {
-            warn!(target: TARGET, founder = %founder.addr, %reason, "a founder's copy of the replicated queues has been neither in step nor making progress for {MAX_STALL:?}");
+            warn!(founder = %founder.addr, %reason, "a founder's copy of the replicated queues has been neither in step nor making progress for {MAX_STALL:?}");
         }
     }
 

@@ -46,7 +46,7 @@ use crate::group::{
     network::messages::{Bind, CopyState, Report, Standing},
     state_machine::StateType,
     store::Store,
-    types::{Entry, GroupId, Host, LogId, MEMBER_TAG, MemberId, Membership, TARGET, log_id},
+    types::{Entry, GroupId, Host, LogId, MEMBER_TAG, MemberId, Membership, log_id},
 };
 
 /// The range of the delay before the directory is read again after an error.
@@ -501,7 +501,7 @@ impl Supervisor {
         self.give_up_replica(disposal).await?;
 
         self.store_knowledge(Knowledge::Known(group)).await?;
-        info!(target: TARGET, %group, "this node gets a copy of the replicated queues");
+        info!(%group, "this node gets a copy of the replicated queues");
         self.create_replica(Knowledge::Known(group), None).await?;
         Ok(())
     }
@@ -523,7 +523,7 @@ impl Supervisor {
                 }
 
                 self.give_up_replica(Disposal::Delete).await?;
-                info!(target: TARGET, "this node is no founder, so its copy of the replicated queues is deleted");
+                info!("this node is no founder, so its copy of the replicated queues is deleted");
             }
             State::Damaged { .. } => {
                 self.give_up_replica(Disposal::SetAside(Aside::Damaged)).await?
@@ -610,7 +610,7 @@ impl Supervisor {
             Aside::Foreign => "it belongs to another node",
             Aside::Superseded => "the cluster was recovered from another node",
         };
-        warn!(target: TARGET, path = %path.display(), "this node's copy of the replicated queues is set aside, because {reason}");
+        warn!(path = %path.display(), "this node's copy of the replicated queues is set aside, because {reason}");
         Ok(())
     }
 
@@ -636,7 +636,7 @@ impl Supervisor {
 
         running.stop.cancel();
         if let Some(failure) = self.state.ended().await {
-            warn!(target: TARGET, ?failure, "the copy of the replicated queues has failed while it was closed");
+            warn!(?failure, "the copy of the replicated queues has failed while it was closed");
         }
         *self.engine.running.lock() = None;
         self.state = State::Closed;
@@ -743,7 +743,7 @@ impl Supervisor {
 
         let is_new_fault = self.engine.status.borrow().fault != fault;
         if is_new_fault && let Some(fault) = &fault {
-            warn!(target: TARGET, "{fault}");
+            warn!("{fault}");
         }
         self.engine.update_status(|status| {
             status.has_read |= !matches!(self.state, State::Unread { .. });
@@ -801,7 +801,7 @@ impl Supervisor {
             State::Running(running, _) => running.store.member,
             _ => self.next_member,
         };
-        Report { version: self.engine.state_type.version, standing, copy: replica, member, fault }
+        Report { standing, copy: replica, member, fault }
     }
 
     /// Returns whether the replica is of a later epoch than the view: it was recovered, and the membership was not.

@@ -3,7 +3,7 @@
 //! Two times run from each request of a leader:
 //!
 //! - The *lease* is a promise to vote for nobody, on which the leader relies when it hands out jobs. It lasts for the
-//!   maximum election timeout, unless that leader has announced a shorter one. Releases up to 0.7 announce none.
+//!   maximum election timeout, unless that leader has announced a shorter one.
 //! - The *patience* protects a leader that is only slow, and ends early if the connection to the leader has broken.
 //!   Nothing relies on it.
 //!

@@ -2,9 +2,6 @@
 //!
 //! The *birth* of a group is its founding, which is decided by ballots (protocol rule 65). Its *first voters* are those
 //! of its first configuration.
-//!
-//! A node *compares logs* if it has the tag `LINEAGE_TAG`, which
-//! releases up to 0.5 lack: it can tell whether two logs with the same entry ids have the same contents.
 
 use bytes::Bytes;
 use openraft::raft::{
@@ -19,6 +16,7 @@ use crate::{
         types::{GroupId, LogId, MemberId, PREFIX, TypeConfig, Vote, capacity_for, size_of_entry},
     },
     types::{
+        CodecError, append_encoded,
         lineage::LogSummary,
         wire::{AppendEntriesResponse, VoteRequest},
     },
@@ -100,13 +98,11 @@ pub(crate) enum Rpc {
         transfer: u64,
         parts: u64,
     },
-    /// Asks for a [`LogSummary`]. Only a node that has announced that it compares logs gets this request.
+    /// Asks for a [`LogSummary`].
     Summary,
     /// Tells the member that a leader with a majority lacks entries which the member must keep. Its replica then stops.
-    /// Only a node that has announced that it compares logs gets this request.
     Diverged,
-    /// Announces that the leader with this vote relies on a lease of only so many milliseconds. Releases up to 0.7 refuse
-    /// this, and go on granting the longer one.
+    /// Announces that the leader with this vote relies on a lease of only so many milliseconds.
     Lease {
         vote: Vote,
         millis: u32,
@@ -145,8 +141,6 @@ pub(crate) enum Response {
 /// What a follower tells its leader with each answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Condition {
-    /// The highest version of the state that the follower understands.
-    pub(crate) version: u32,
     /// The free bytes on its disk. A value near `u64::MAX` means that its system does not tell.
     pub(crate) free: u64,
     /// The bytes that it needs to keep free.
@@ -158,8 +152,6 @@ pub(crate) struct Condition {
 /// What a node knows of the group, and has of it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Report {
-    /// The highest version of the state that the node understands.
-    pub(crate) version: u32,
     pub(crate) standing: Standing,
     pub(crate) copy: CopyState,
     /// The id of its running replica, or else of its next one.
@@ -195,7 +187,7 @@ pub(crate) enum CopyState {
 
 impl Request {
     /// Like [`encode`], but entries go into a buffer that is large enough from the start.
-    pub(crate) fn encode(&self) -> Result<Bytes, postcard::Error> {
+    pub(crate) fn encode(&self) -> Result<Bytes, CodecError> {
         let Self::Member { rpc: Rpc::Append(append), .. } = self else {
             return encode(self);
         };
@@ -225,13 +217,14 @@ impl Standing {
     }
 }
 
-pub(crate) fn encode(message: &impl Serialize) -> Result<Bytes, postcard::Error> {
+pub(crate) fn encode(message: &impl Serialize) -> Result<Bytes, CodecError> {
     encode_into(message, Vec::new())
 }
 
-fn encode_into(message: &impl Serialize, mut buffer: Vec<u8>) -> Result<Bytes, postcard::Error> {
+fn encode_into(message: &impl Serialize, mut buffer: Vec<u8>) -> Result<Bytes, CodecError> {
     buffer.extend(PREFIX);
-    postcard::to_io(message, buffer).map(Bytes::from)
+    append_encoded(message, &mut buffer)?;
+    Ok(buffer.into())
 }
 
 /// Decodes untrusted bytes. Returns `None` if they are too long, begin with another `PREFIX`, or are not valid.

@@ -12,7 +12,6 @@ use bytes::Bytes;
 use dchan_core::{Boot, CallError, Node, NodeId};
 
 use self::messages::{Request, Response};
-use super::types::LINEAGE_TAG;
 
 /// Why a request has no useful answer.
 #[derive(Debug, thiserror::Error)]
@@ -55,13 +54,12 @@ pub(crate) async fn ask(
     }
 }
 
-/// Returns the id of the process that runs the node `of`, which changes with each restart, if that process compares the
-/// contents of logs. Returns `None` for release 0.5 or earlier, which must be sent neither `Rpc::Summary` nor
-/// `Part::Lineage`. Fails if the node is not in the view.
-pub(crate) fn comparing_process(node: &Node, of: NodeId) -> Result<Option<Boot>, AskError> {
+/// Returns the id of the process that runs the node `of`, which changes with each restart. Fails if the node is not in
+/// the view.
+pub(crate) fn process_of(node: &Node, of: NodeId) -> Result<Boot, AskError> {
     let view = node.view().borrow().clone();
     let entry = view.nodes.get(&of).ok_or(AskError::NoService)?;
-    Ok(entry.tags.contains_key(LINEAGE_TAG).then_some(entry.boot))
+    Ok(entry.boot)
 }
 
 /// Describes an error for an operator. The texts of [`CallError`] speak of a channel's servers, and not of a node.

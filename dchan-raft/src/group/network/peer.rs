@@ -40,10 +40,11 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::{
-    AskError, ask, comparing_process,
+    AskError, ask,
     followers::{Followers, Refused},
     loyalty::Loyalty,
     messages::{Append, Condition, Request, Response, Rpc},
+    process_of,
     validate::{LocalState, check_log_id},
 };
 use crate::{
@@ -164,11 +165,13 @@ impl Peer {
     async fn compare_logs(&self, own: &Vote) -> Result<Option<Vote>, AskError> {
         let term = own.leader_id.term;
 
-        // The process is looked up again after each comparison, as the member may have been restarted meanwhile. The
-        // lookup gives `None` for a member of release 0.5 or earlier, which passes without a comparison.
-        while let Some(process) = comparing_process(&self.network.node, self.node)?
-            && *self.compared.lock() != Some((term, process))
-        {
+        loop {
+            // The process is looked up again after each comparison, as the member may have been restarted meanwhile.
+            let process = process_of(&self.network.node, self.node)?;
+            if *self.compared.lock() == Some((term, process)) {
+                return Ok(None);
+            }
+
             let (theirs, announced) = join(self.summary(), self.announce_lease(*own)).await;
             let theirs = theirs?;
             announced?;
@@ -182,7 +185,6 @@ impl Peer {
                 return Err(AskError::Refused("it has entries that the leader lacks".into()));
             }
         }
-        Ok(None)
     }
 
     /// Asks the member for the summary of its log.
@@ -201,11 +203,9 @@ impl Peer {
         }
 
         let millis = timing.lease.as_millis() as u32;
-        match self.call(Rpc::Lease { vote, millis }, timing.request).await {
-            // A member that does not know the request grants the long lease, which covers the short one.
-            Ok(Response::Done) | Err(AskError::Refused(_)) => Ok(()),
-            Ok(_) => Err(AskError::UNEXPECTED),
-            Err(error) => Err(error),
+        match self.call(Rpc::Lease { vote, millis }, timing.request).await? {
+            Response::Done => Ok(()),
+            _ => Err(AskError::UNEXPECTED),
         }
     }
 
@@ -264,7 +264,7 @@ impl Peer {
             AppendEntriesResponse::Conflict if prev.is_some() => {
                 return Err(self.on_reverted().await);
             }
-            // No log conflicts before its first entry, and no release takes only some of the entries.
+            // No log conflicts before its first entry.
             _ => return Err(AskError::UNEXPECTED),
         }
 
@@ -395,11 +395,6 @@ impl Peer {
         request: VoteRequest<TypeConfig>,
     ) -> Result<VoteResponse<TypeConfig>, AskError> {
         let voting = self.request_vote(request.vote, Rpc::PreVote(request.into()));
-        if comparing_process(&self.network.node, self.node)?.is_none() {
-            // The member is of a release that cannot summarise its log.
-            return voting.await;
-        }
-
         let (response, theirs) = join(voting, self.summary()).await;
         let mut response = response?;
         // A refusal is passed on even if the request for the summary has failed.
@@ -453,16 +448,13 @@ impl Peer {
         checkpoint: Arc<Checkpoint>,
     ) -> Result<u64, AskError> {
         let disk = checkpoint.disk.clone();
-        let mut number = 0;
 
         // The snapshot replaces the member's log, so the member needs the lineage of the entries in it.
-        if comparing_process(&self.network.node, self.node)?.is_some() {
-            let mut lineage = self.network.store.log.lineage();
-            lineage.truncate(checkpoint.header.applied);
-            self.send_part(transfer, number, Part::Lineage(lineage)).await?;
-            number += 1;
-        }
+        let mut lineage = self.network.store.log.lineage();
+        lineage.truncate(checkpoint.header.applied);
+        self.send_part(transfer, 0, Part::Lineage(lineage)).await?;
 
+        let mut number = 1;
         let mut outgoing = read(&disk, move || Outgoing::new(checkpoint)).await?;
         loop {
             self.network.followers.on_part_taken(self.member);

@@ -24,9 +24,9 @@ const MAX_SKIPPED_TERMS: u64 = 1 << 24;
 /// The most voters and learners together.
 const MAX_MEMBERS: usize = 256;
 
-/// The violation in the requests of a leader whose majority has lost committed entries. Only a leader of release 0.5 or
-/// earlier sends such a request, as later releases compare the logs first. Unlike any other violation, it makes the
-/// receiver stop its replica, so that those entries are kept.
+/// The violation in the requests of a leader whose majority has lost committed entries. Leaders compare the
+/// logs first, so this is the last guard. Unlike any other violation, it makes the receiver stop its replica, so that
+/// those entries are kept.
 pub(crate) const CONTRADICTION: &str = "an entry that contradicts a committed one";
 
 /// The result of a check. The error describes the violation.

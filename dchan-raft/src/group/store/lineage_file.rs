@@ -2,8 +2,8 @@
 //! entries of each recent term, and tells apart logs that have the same ids but other contents.
 //!
 //! The file is replaced before each checkpoint, and has the lineage up to the checkpoint's last entry. The rest follows
-//! from the log. Releases up to 0.5 ignore the file, so it can be missing or behind. The lineage then covers fewer
-//! terms, but is still right about those.
+//! from the log. In a replica that dchan 0.5 or earlier has written, the file can be missing or behind. The lineage
+//! then covers fewer terms, but is still right about those.
 
 use std::io;
 
@@ -13,7 +13,7 @@ use tracing::warn;
 use crate::{
     group::{
         disk::{Disk, failure::split_damage, scan::Scan, small_file},
-        types::{LogId, TARGET},
+        types::LogId,
     },
     types::lineage::Lineage,
 };
@@ -51,7 +51,7 @@ fn read_stored(disk: &Disk) -> io::Result<Lineage> {
     if let Err(error) = &stored
         && error.kind() != io::ErrorKind::NotFound
     {
-        warn!(target: TARGET, %error, "a file of the replicated queues is damaged, and is written anew: check the disk");
+        warn!(%error, "a file of the replicated queues is damaged, and is written anew: check the disk");
     }
     Ok(stored.unwrap_or_default())
 }

@@ -36,8 +36,7 @@ pub(crate) enum Part {
     State(Bytes),
     /// Blobs in ascending order, each with its number and its checksum.
     Blobs(Vec<(u64, u32, Bytes)>),
-    /// The checksums of the first entries of each recent term, up to the snapshot's last entry. Only a node with the
-    /// tag `LINEAGE_TAG` gets them.
+    /// The checksums of the first entries of each recent term, up to the snapshot's last entry.
     Lineage(Lineage),
 }
 
@@ -119,7 +118,7 @@ impl Incoming {
     pub(crate) fn new(disk: &Arc<Disk>, header: Header, size: u64) -> io::Result<Self> {
         let checkpoint = CheckpointWriter::new(disk, &header)?;
         let blobs = BlobWriter::new(disk.clone());
-        // A leader of release 0.5 or earlier sends no lineage.
+        // This stands in until the part with the lineage arrives.
         let lineage = Lineage::after(header.applied);
 
         Ok(Self {

@@ -33,9 +33,6 @@ async fn founders_that_found_at_once_get_one_group() {
         cluster.start_all(1..=4).await;
         let founded = join_all((1..=3).map(|founder| cluster.found(founder))).await;
         assert_eq!(founded, [Ok(()), Ok(()), Ok(())], "seed {seed}");
-        let (leader, _) = cluster.leader().await;
-        assert_eq!(cluster.members[&leader].group.confirm_version(7).await, Ok(()));
-        assert!(cluster.members[&leader].group.confirm_version(8).await.is_err());
         cluster.add(0..3, 10).await;
         cluster.check().await;
         assert!((1..=4).all(|node| cluster.status(node).is_known));
@@ -45,7 +42,7 @@ async fn founders_that_found_at_once_get_one_group() {
 
 #[tokio::test(start_paused = true)]
 async fn the_error_names_the_founder_that_cannot_keep_a_replica() {
-    for (has_dir, text) in [(false, "data directory"), (true, "earlier version")] {
+    for (has_dir, text) in [(false, "data directory"), (true, "starting or stopping")] {
         let mut cluster = Cluster::new(2, 1);
         cluster.start(1).await;
         let error = cluster.found(1).await.unwrap_err();
@@ -60,13 +57,16 @@ async fn the_error_names_the_founder_that_cannot_keep_a_replica() {
     }
 }
 
+/// It may be a former founder that knows a group.
 #[tokio::test(start_paused = true)]
-async fn a_node_of_an_earlier_release_that_is_no_founder_does_not_matter() {
+async fn a_node_with_a_directory_must_answer_although_it_is_no_founder() {
     let mut cluster = Cluster::new(1, 1);
     cluster.start(1).await;
-    let _other = cluster.start_node(2, true).await;
-    cluster.found(1).await.unwrap();
-    cluster.leader().await;
+    let _starting = cluster.start_node(2, true).await;
+
+    let error = cluster.found(1).await.unwrap_err();
+    assert!(matches!(&error, FoundError::Unanswered(text) if text.contains("n2:1")), "{error}");
+    assert!(!cluster.machines[&1].has("/replicated"));
 }
 
 /// Returns a cluster whose last founder has lost its power after this many changes of its disk during a birth, unless

@@ -23,7 +23,7 @@ use super::{
     machine::{Machine, Process},
     toy::{Command, Toy, payload},
 };
-use crate::group::{FoundError, Group, GroupConfig, LINEAGE_TAG, ReplicaState, Status, Term};
+use crate::group::{FoundError, Group, GroupConfig, ReplicaState, Status, Term};
 
 pub(super) const WAIT: Wait = Wait::at_most(secs(60)).every(Duration::from_millis(20));
 pub(super) const DIR: &str = "/replicated";
@@ -43,9 +43,7 @@ pub(super) struct Cluster {
     pub(super) machines: BTreeMap<u64, Machine>,
     pub(super) members: BTreeMap<u64, Member>,
     pub(super) segment: u64,
-    /// The machines whose nodes do not announce that they compare logs, like those of release 0.5.
-    pub(super) old: BTreeSet<u64>,
-    /// The machines that rely on the long lease, like those of release 0.7.
+    /// The machines that rely on the long lease, because they have other times than the default ones.
     pub(super) with_long_lease: BTreeSet<u64>,
     /// The length of the payload of each key that is committed and not removed.
     pub(super) model: BTreeMap<u32, usize>,
@@ -84,7 +82,6 @@ impl Cluster {
             machines: (1..=9).map(|number| (number, Machine::new())).collect(),
             members: BTreeMap::new(),
             segment: SEGMENT,
-            old: BTreeSet::new(),
             with_long_lease: BTreeSet::new(),
             model: BTreeMap::new(),
             added: 0,
@@ -137,10 +134,7 @@ impl Cluster {
         options.config.limits.message = 16 << 10;
         options
             .tags
-            .extend(has_dir.then(|| ("dchan.queues".to_owned(), "own".to_owned())));
-        if !self.old.contains(&number) {
-            options.tags.insert(LINEAGE_TAG.into(), "1".into());
-        }
+            .extend(has_dir.then(|| ("dchan.queues".to_owned(), "1".to_owned())));
         let start = Node::start(options, self.network.transport(&addr(number)), self.list.clone());
         (process.clone(), process.run(start).await.unwrap())
     }

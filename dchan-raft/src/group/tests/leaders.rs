@@ -79,7 +79,7 @@ async fn a_leader_that_has_announced_no_short_lease_gets_the_long_one() {
     cluster.add(0..1, 10).await;
     let ((leader, term), followers) = (cluster.leader().await, cluster.followers().await);
 
-    // The followers are upgraded one by one.
+    // The followers get the default times one by one.
     for &follower in &followers {
         cluster.with_long_lease.remove(&follower);
         cluster.kill(follower).await;

@@ -42,7 +42,7 @@ async fn all_founders_are_replaced_in_turn_without_a_warning() {
         member.process.clone().run(member.node.clone().shutdown()).await.unwrap();
         WAIT.soon("the member ends", member.group.closed()).await;
     }
-    let lines = log.lines_with(" dchan_raft::group: ");
+    let lines = log.lines_with(" dchan_raft::group::");
     let loud: Vec<_> = lines.iter().filter(|line| !line.contains("INFO")).collect();
     assert!(loud.is_empty() && !lines.is_empty(), "{loud:#?}");
 }

@@ -1,36 +1,25 @@
-//! The bytes of every file and message. Later releases must read them, and write the same until the version is raised.
+//! The bytes of every file. Later releases must read them, and write the same until the version is raised.
 
 use std::{collections::BTreeMap, io::Write};
 
-use bytes::Bytes;
-use openraft::{
-    EntryPayload,
-    raft::{AppendEntriesRequest, TransferLeaderError, TransferLeaderRequest, VoteResponse},
-};
+use openraft::EntryPayload;
 
 use super::{
     cluster::DIR,
     machine::Machine,
     toy::{Command, Toy, payload},
 };
-use crate::{
-    group::{
-        GroupConfig, StoppedReplica,
-        clock::Reading,
-        disk::{
-            blobs::BlobWriter,
-            checkpoint::{Checkpoint, CheckpointWriter, Header},
-            home::{Home, Knowledge},
-            small_file::seal,
-            writer::LogWriter,
-        },
-        network::messages::{
-            self, Append, Bind, Condition, CopyState, Report, Request, Response, Rpc, Standing,
-        },
-        store::transfer::Part,
-        types::{Batch, Data, Entry, GroupId, Host, Membership, StoredMembership, Vote, log_id},
+use crate::group::{
+    GroupConfig, StoppedReplica,
+    clock::Reading,
+    disk::{
+        blobs::BlobWriter,
+        checkpoint::{Checkpoint, CheckpointWriter, Header},
+        home::{Home, Knowledge},
+        small_file::seal,
+        writer::LogWriter,
     },
-    types::wire::{AppendEntriesResponse, VoteRequest},
+    types::{Batch, Data, Entry, GroupId, Host, Membership, StoredMembership, Vote, log_id},
 };
 
 const GROUP: GroupId = GroupId { epoch: 65_537, random: 0x1122_3344_5566_7788 };
@@ -85,7 +74,7 @@ fn write_files() -> std::io::Result<()> {
         let mut log = LogWriter::create(disk, GROUP, 7, clocks)?;
         let mut checkpoint = CheckpointWriter::new(disk, &header())?;
         let toy = Toy { blobs: [(1, 4)].into(), added: 5 };
-        checkpoint.state().unwrap().write_all(&postcard::to_stdvec(&toy).unwrap())?;
+        checkpoint.state().unwrap().write_all(&postcard::to_vec(&toy).unwrap())?;
         let mut blobs = BlobWriter::new(disk.clone());
         checkpoint.place(4, blobs.write(&payload(1, 9), crc32fast::hash(&payload(1, 9)))?)?;
         blobs.finish()?;
@@ -129,96 +118,8 @@ async fn recorded_files_are_written_and_read() {
     });
 }
 
-fn requests() -> Vec<Request> {
-    let (vote, last) = (Vote::new_committed(2, 8), Some(log_id(1, 3)));
-    let request =
-        AppendEntriesRequest { vote, prev_log_id: last, entries: entries(), leader_commit: last };
-    let part = |part| Rpc::Part { transfer: 6, number: 1, part };
-    let rpcs = [
-        Rpc::Begin,
-        Rpc::Append(Append { time: 3000, needed_from: 2, may_refuse: true, request }),
-        Rpc::Vote(VoteRequest {
-            vote: Vote::new(3, 8),
-            last_log_id: last,
-            leadership_transfer: true,
-        }),
-        Rpc::PreVote(VoteRequest::new(Vote::new(3, 8), last)),
-        Rpc::Transfer(TransferLeaderRequest::new(vote, 7, last)),
-        Rpc::Reverted,
-        Rpc::Offer { transfer: 6, vote, header: header(), size: 300 },
-        part(Part::State(Bytes::from_static(b"state"))),
-        part(Part::Blobs(vec![(4, 0xabcd, payload(1, 9))])),
-        Rpc::Install { transfer: 6, parts: 2 },
-    ];
-    let mut requests = vec![
-        Request::Survey,
-        Request::Bind(Bind { ballot: 3, group: GROUP, votes: true, replaces: Some(GROUP) }),
-        Request::Invite(GROUP),
-        Request::Dismiss { group: GROUP, since: log_id(1, 2) },
-    ];
-    requests.extend(rpcs.map(|rpc| Request::Member { group: GROUP, member: 7, rpc }));
-    requests
-}
-
-fn responses() -> Vec<Response> {
-    let (vote, last) = (Vote::new_committed(2, 8), Some(log_id(1, 3)));
-    let condition = Condition { version: 1, free: 500, reserve: 400, is_leaving: true };
-    let report = |standing, replica| {
-        Response::Report(Report {
-            version: 1,
-            standing,
-            copy: replica,
-            member: 7,
-            fault: Some("why".into()),
-        })
-    };
-    vec![
-        Response::Refused("why".into()),
-        Response::Done,
-        report(Standing::Unread, CopyState::Unavailable),
-        report(Standing::Free { epoch: 1, ballot: 3 }, CopyState::Absent),
-        report(
-            Standing::Founding { group: GROUP, is_blank: true, voters: vec![7, 8] },
-            CopyState::Running,
-        ),
-        report(Standing::Known(GROUP), CopyState::Unusable),
-        Response::Appended(AppendEntriesResponse::Success, condition),
-        Response::Appended(AppendEntriesResponse::Conflict, condition),
-        Response::Appended(AppendEntriesResponse::HigherVote(vote), condition),
-        Response::Full(condition),
-        Response::Voted(VoteResponse::new(vote, last, true)),
-        Response::Transferred(Ok(())),
-        Response::Transferred(Err(TransferLeaderError::VoteChanged {
-            expected: vote,
-            actual: vote,
-        })),
-        Response::Transferred(Err(TransferLeaderError::LogNotFlushed {
-            expected: last,
-            actual: None,
-        })),
-        Response::Installed(vote),
-    ]
-}
-
 #[test]
-fn recorded_messages_are_written_and_read() {
-    let mut written = String::new();
-    for request in requests() {
-        let bytes = messages::encode(&request).unwrap();
-        assert_eq!(messages::encode(&messages::decode::<Request>(&bytes).unwrap()).unwrap(), bytes);
-        written += &format!("request {} {}\n", request.service(), hex(&bytes));
-    }
-    for response in responses() {
-        let bytes = messages::encode(&response).unwrap();
-        assert_eq!(
-            messages::encode(&messages::decode::<Response>(&bytes).unwrap()).unwrap(),
-            bytes
-        );
-        written += &format!("response {}\n", hex(&bytes));
-    }
-    assert!(written == include_str!("recorded/messages.txt"), "the messages are now:\n{written}");
-    assert_eq!(
-        (GROUP.to_string().as_str(), GroupId::parse("65537.1122334455667788")),
-        ("65537.1122334455667788", Some(GROUP))
-    );
+fn the_tag_of_a_member_names_its_group() {
+    assert_eq!(GROUP.to_string(), "65537.1122334455667788");
+    assert_eq!(GroupId::parse("65537.1122334455667788"), Some(GROUP));
 }

@@ -228,30 +228,12 @@ async fn a_member_that_has_got_a_snapshot_still_knows_the_terms_before_it() {
     cluster.assert_keeps_lost_key(3, "a former founder").await;
 }
 
-#[tokio::test(start_paused = true)]
-async fn a_survivor_of_release_0_5_is_noticed_by_its_terms() {
-    let mut cluster = Cluster::new(3, 1);
-    cluster.old.insert(3);
-    cluster.start_all(1..=3).await;
-    cluster.add(0..10, 100).await;
-    cluster.check().await;
-    let backup = cluster.back_up(&[1, 2], false).await;
-    cluster.live(SHORT, 100).await;
-    cluster.kill_all().await;
-
-    cluster.restore(backup).await;
-    cluster.live(SHORT, 200).await;
-    cluster.start(3).await;
-    cluster.assert_keeps_lost_key(3, "an old survivor").await;
-}
-
-/// Release 0.5 leaves the file as it is, while it takes checkpoints and gets snapshots.
+/// A replica that dchan 0.5 has written has checkpoints and snapshots that are later than this file.
 #[tokio::test(start_paused = true)]
 async fn a_lineage_that_is_missing_or_behind_raises_no_alarm() {
     let mut cluster = Cluster::running(3).await;
     cluster.live(LONG, 100).await;
     let behind = cluster.machines[&1].files()[Path::new(LINEAGE)].clone();
-    cluster.old.extend([1, 2]);
     cluster.restart_all().await;
     cluster.kill(2).await;
     cluster.live(Timeline { restarts: 2, is_long: true }, 200).await;
@@ -265,7 +247,6 @@ async fn a_lineage_that_is_missing_or_behind_raises_no_alarm() {
         files.extend(lineage.map(|bytes| (LINEAGE.into(), bytes)));
         cluster.machines[&number].set_files(files);
     }
-    cluster.old.clear();
     cluster.start_all(1..=3).await;
     cluster.live(RESTARTED, 300).await;
     cluster.check().await;

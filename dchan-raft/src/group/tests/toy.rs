@@ -24,7 +24,7 @@ pub(super) struct Command {
 
 impl Command {
     pub(super) fn encode(&self) -> Bytes {
-        postcard::to_stdvec(self).unwrap().into()
+        postcard::to_vec(self).unwrap().into()
     }
 }
 
@@ -36,7 +36,6 @@ pub(super) fn payload(key: u32, len: usize) -> Bytes {
 }
 
 impl StateMachine for Toy {
-    const VERSION: u32 = 7;
     type Output = Duration;
 
     fn apply(
@@ -62,7 +61,7 @@ impl StateMachine for Toy {
 
     fn freeze(&self) -> Frozen {
         let copy = self.clone();
-        Box::new(move |to| to.write_all(&postcard::to_stdvec(&copy).unwrap()))
+        Box::new(move |to| to.write_all(&postcard::to_vec(&copy).unwrap()))
     }
 
     fn load(from: &mut dyn io::Read) -> io::Result<Self> {
