@@ -5,11 +5,11 @@
 //! which operations refer by index. A job is *lent* while a worker may have it.
 //!
 //! Entries and checkpoints are encoded by position. No type here may change, and a new variant belongs to a new
-//! format. The queues begin in format 1. The leader commits the first entry of a later one when a request needs it.
+//! format. A leader writes only the latest format, and its first entry raises the state to that.
 //!
-//! A *blob* is a payload that Raft keeps on the disk. Some jobs come from a *local queue*, which is on the disk of one
-//! node. A *receipt* in the state records each such job, and each pause from there, so that it is taken over only once.
-//! A *keeper* is a node that stores the pushes of other nodes in its local queues.
+//! A *blob* is a payload that Raft keeps on the disk. Some jobs have moved here from a *local queue*, which dchan 0.8
+//! and earlier stored on the disk of one node. A *receipt* in the state records each such job, and each pause from there,
+//! so that it is taken over only once.
 
 pub(crate) mod backup;
 
@@ -31,7 +31,7 @@ use crate::{
 /// The version of entries and checkpoints.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Format {
-    /// That of release 0.4.
+    /// The format of the state before its first entry.
     #[default]
     One = 1,
     /// Adds retry options for single jobs, more than 15 attempts, operations on groups and schedules, singletons,
@@ -144,7 +144,6 @@ pub(crate) enum Return {
 
 /// Identifies a bundle of commands, so that a repeat is recognised.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename = "BatchId")]
 pub(crate) struct BundleId {
     /// The random id of the client's session.
     pub(crate) session: u64,
@@ -418,8 +417,8 @@ pub struct Past {
 pub enum Arrival {
     /// The job moves from a disk, and does not overtake the job `after`. Its receipt stays for the time `keep`.
     Moved { origin: Origin, after: Option<Origin>, keep: Millis },
-    /// A keeper passes a push on. It is a duplicate if a job with its id has arrived `within` this time. `is_repeat`
-    /// says that the pusher is retrying, so such a job is its own.
+    /// Only stored logs have this: a node with a local queue has passed a push on. It is a duplicate if a job with its id
+    /// has arrived `within` this time. `is_repeat` says that the pusher is retrying, so such a job is its own.
     PassedOn { origin: Origin, within: Millis, is_repeat: bool },
 }
 
@@ -505,7 +504,7 @@ pub enum Outcome {
     /// The leader does not understand the timing of a schedule.
     UnknownTiming,
     // Format 2.
-    /// A restore is in the way. Clients get `Full` instead, which all releases can decode.
+    /// A restore is in the way. Clients get `Full` instead, with a reason.
     Restoring,
     // Format 3.
     /// The queue has as many jobs as its bound allows. Clients get `Full` for this too.
@@ -537,11 +536,11 @@ pub enum Outcome {
 impl Entry {
     pub(crate) fn encode(&self) -> Bytes {
         // Encoding into memory cannot fail.
-        postcard::to_stdvec(&(self.format as u32, self)).unwrap_or_default().into()
+        postcard::to_vec(&(self.format as u32, self)).unwrap_or_default().into()
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> io::Result<Self> {
-        let (number, rest) = postcard::take_from_bytes(bytes).map_err(io::Error::other)?;
+        let (number, rest) = postcard::take_from_bytes(bytes).map_err(|_| malformed())?;
         let format = Format::from_number(number)?;
 
         // An entry must not have an operation of a later format than its own.
@@ -549,9 +548,13 @@ impl Entry {
             Some(entry) if entry.ops.iter().all(|op| op.format() <= format) => {
                 Ok(Self { format, ..entry })
             }
-            _ => Err(io::Error::other("an entry is malformed")),
+            _ => Err(malformed()),
         }
     }
+}
+
+fn malformed() -> io::Error {
+    io::Error::other("an entry is malformed")
 }
 
 impl Op {
@@ -628,15 +631,6 @@ impl Settings {
         self.keep_outcomes = other.keep_outcomes.or(self.keep_outcomes);
     }
 
-    /// Returns the first format whose leaders follow these settings.
-    pub(crate) fn format(&self) -> Format {
-        if self.attempts.is_some_and(|attempts| attempts > RetryPolicy::MAX_ATTEMPTS) {
-            Format::Two
-        } else {
-            Format::One
-        }
-    }
-
     /// Returns the policy for a job with these options of its own.
     pub(crate) fn retry_policy(&self, own: &Retries) -> RetryPolicy {
         let attempts = own.attempts.or(self.attempts).map(|most| most.max(1));
@@ -657,15 +651,6 @@ impl Outcome {
 
 impl Format {
     pub(crate) const LATEST: Self = Self::Three;
-
-    /// Returns the first release that understands this format.
-    pub(crate) fn release(self) -> &'static str {
-        match self {
-            Self::One => "0.4",
-            Self::Two => "0.5",
-            Self::Three => "0.6",
-        }
-    }
 
     /// Fails unless this program can read entries and checkpoints of this format.
     pub(crate) fn from_number(format: u32) -> io::Result<Self> {

@@ -1,4 +1,4 @@
-//! The errors of opening a queue, of a push, and of any other request. They serve all kinds of queues.
+//! The errors of opening a queue, of a push, and of any other request.
 
 use std::fmt;
 
@@ -11,19 +11,6 @@ pub enum OpenQueueError {
     /// The name is not valid.
     #[error(transparent)]
     Name(#[from] NamespaceError),
-    /// The name is too long for a directory name. The limit is 255 bytes, where each byte other
-    /// than `a-z`, `0-9`, `-`, `_` and `.` counts as three.
-    #[error("the name of the queue is too long for a directory: use a shorter one, or lower case")]
-    TooLong,
-    /// The node already has the maximum number of queues.
-    #[error("the node has {most} queues already: use one for several kinds of jobs")]
-    TooMany {
-        /// The maximum number of queues on a node.
-        most: usize,
-    },
-    /// The files of the queue cannot be used. The message gives the reason and the remedy.
-    #[error("{0}")]
-    Store(String, #[source] Option<std::io::Error>),
     /// The node has stopped, or cannot open the channel.
     #[error(transparent)]
     Node(#[from] OpenError),
@@ -69,7 +56,7 @@ pub enum PushError<T> {
         limit: u64,
     },
     /// The job could not be stored, for example because the disks or the memory of the founders are too full, or the
-    /// queue is damaged or being restored.
+    /// queue is being restored.
     #[error("{reason}")]
     Disk {
         /// The job that was pushed.
@@ -77,21 +64,9 @@ pub enum PushError<T> {
         /// The cause of the error, and its remedy.
         reason: String,
     },
-    /// No keeper has confirmed the job, or a copy of it, before the timeout, or its fsync has failed.
-    ///
-    /// The job may have been added anyway, so retry the push [with the same id](crate::ReplicatedPush::id).
-    /// `Push::with_outcome` reports that case as [`Unconfirmed`](Self::Unconfirmed) instead.
-    #[error("{reason}")]
-    NoKeeper {
-        /// The job that was pushed.
-        job: T,
-        /// A description of the last failure.
-        reason: String,
-    },
     /// The job may or may not have been added, because a node that received it has not answered, or could not fsync it.
     ///
-    /// Replicated queues and `Push::with_outcome` return this variant. Awaiting a `Push` directly
-    /// returns [`NoKeeper`](Self::NoKeeper) instead.
+    /// Retry the push [with the same id](crate::ReplicatedPush::id).
     #[error("{reason}")]
     Unconfirmed {
         /// The job that was pushed.
@@ -134,24 +109,20 @@ impl<T> fmt::Debug for PushError<T> {
     }
 }
 
-/// The error returned when a request to inspect or change a node's queues fails.
+/// The error returned when a request to inspect or change a queue fails.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum QueueError {
-    /// The node did not answer. If [`CallError::may_have_run`] is true, the change may have been
-    /// applied.
+    /// A node did not answer. No operation returns this: they return [`NoQuorum`](Self::NoQuorum) or
+    /// [`Unconfirmed`](Self::Unconfirmed) if the leader does not answer.
     #[error("it did not answer: {0}")]
     NoAnswer(CallError),
-    /// The node refused the request. The message gives the reason and the remedy.
+    /// The request was refused. The message gives the reason and the remedy.
     #[error("{0}")]
     Refused(String),
-    /// The node runs an earlier release that does not support the request.
-    #[error("it runs an earlier release of dchan, which cannot do that")]
+    /// A node does not support the request. No operation returns this, as all nodes of a cluster have one protocol.
+    #[error("the node does not support the request")]
     Unsupported,
-    /// The node is a founder (a Raft voter) that has left the membership view. If it stores queues,
-    /// it has missed the change.
-    #[error("it is a founder that is down: if it keeps queues, repeat this when it is back")]
-    FounderDown,
     /// No leader of the [replicated queues](super::ReplicatedQueue) has answered. Nothing was
     /// changed.
     #[error("{0}")]

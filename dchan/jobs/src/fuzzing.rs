@@ -4,15 +4,13 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use bytes::Bytes;
-use dchan_core::{JobId, Namespace, decode, internal::fuzzing::Input};
+use dchan_core::{decode, internal::fuzzing::Input};
 use dchan_raft::internal::{Blobs, MAX_ENTRY, StateMachine};
-use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{
     base::content,
-    entry::{BundleId, NewJob, PushOptions},
     leader::fuzzing::propose,
-    protocol::{Action, Answer, Attempt, Command, PushExtras, Request, RoomRequest},
+    protocol::{Answer, Request},
     state::{Phase, State},
 };
 
@@ -21,6 +19,8 @@ const CHECKPOINT: &[u8] = include_bytes!("state/recorded-1/checkpoint.bin");
 const EXTENDED_ENTRY: &[u8] = include_bytes!("state/recorded-1/extended-entry.bin");
 const EXTENDED_CHECKPOINT: &[u8] = include_bytes!("state/recorded-1/extended-checkpoint.bin");
 const ENTRY: &[u8] = include_bytes!("state/recorded-1/entry.bin");
+/// Valid requests of each kind, as one line of JSON each.
+const REQUESTS: &str = include_str!("fuzzing/requests.jsonl");
 /// Exceeds the numbers of the blobs in that state.
 const FIRST_BLOB: u64 = 100;
 
@@ -65,12 +65,10 @@ pub fn queue_entries(data: &[u8]) {
     }
 }
 
-/// Returns the seed corpus: recorded inputs, each with the name of its fuzz target.
+/// Returns the seed corpus: valid inputs, each with the name of its fuzz target.
 pub fn seeds() -> Vec<(&'static str, Vec<u8>)> {
-    let requests = framed::<Request>(include_str!("recorded-0.4.0/requests.txt"));
-    let answers = framed::<Answer>(include_str!("recorded-0.4.0/answers.txt"));
-    let messages = [requests.concat(), answers.concat()].into_iter().chain(requests);
-    let messages = messages.chain(unrecorded_requests().map(|request| frame(&request)));
+    let requests: Vec<_> = REQUESTS.lines().map(frame).collect();
+    let messages = [requests.concat()].into_iter().chain(requests);
     let entries = [
         (0, ENTRY),
         (1, CHECKPOINT),
@@ -83,36 +81,10 @@ pub fn seeds() -> Vec<(&'static str, Vec<u8>)> {
     messages.map(|seed| ("queue_requests", seed)).chain(entries).collect()
 }
 
-/// Returns the requests of pushes that wait for room or have `until_begun`, which no release has recorded.
-fn unrecorded_requests() -> [Request; 2] {
-    let name = Namespace::new("q").expect("a valid name");
-    let push = |id| {
-        let action = Action::Push {
-            job: NewJob { unique: Some("key".into()), ..NewJob::new(JobId(id)) },
-            size: 1,
-            content: Bytes::from_static(b"x"),
-            options: PushOptions::default(),
-            extras: Some(Box::new(PushExtras { until_begun: true, ..PushExtras::default() })),
-        };
-        Command { attempt: Some(Attempt::First), ..Command::new(name.clone(), action) }
-    };
-
-    let id = BundleId { session: 1, sequence: 1, seen: u64::MAX };
-    let bundle = Request::bundle(id, vec![push(1), push(2)]);
-    [bundle, Request::Room(RoomRequest { name, is_topic: false, jobs: 1, size: 1, waited: 1 })]
-}
-
-/// Encodes recorded messages for [`queue_requests`].
-fn framed<T: Serialize + DeserializeOwned>(recorded: &str) -> Vec<Vec<u8>> {
-    let read = |line: &str| {
-        let (_, json) = line.split_once(' ').expect("bytes and their value");
-        frame::<T>(&serde_json::from_str(json).expect("a recorded message"))
-    };
-    recorded.lines().map(read).collect()
-}
-
-fn frame<T: Serialize>(message: &T) -> Vec<u8> {
-    let bytes = postcard::to_stdvec(message).expect("a valid message");
+/// Encodes a line of [`REQUESTS`] for [`queue_requests`].
+fn frame(json: &str) -> Vec<u8> {
+    let request: Request = serde_json::from_str(json).expect("a request");
+    let bytes = postcard::to_vec(&request).expect("a valid message");
     [&[1][..], &(bytes.len() as u16).to_le_bytes(), &bytes].concat()
 }
 

@@ -2,10 +2,7 @@
 
 pub use crate::{
     admin::{
-        export::{Export, ExportSource},
-        founders::change_founders,
-        near_miss::NearMiss,
-        stopped::StoppedQueues,
+        export::Export, founders::change_founders, near_miss::NearMiss, stopped::StoppedQueues,
         workers::WorkerSearch,
     },
     api::backup::{check_backup, export_backup, resume_restored},
@@ -27,19 +24,13 @@ pub use crate::{
         JobPage,
         excerpt::{excerpt, padded, start_of},
         exported::ExportedJob,
-        failures::{
-            FAILURES_PER_PAGE, Failure, FailurePage, FailureVersion, ReasonCache, ReasonChange,
-        },
+        failures::{FAILURES_PER_PAGE, Failure, FailurePage, FailureVersion, ReasonCache},
         listed::{FoundJob, JobList, JobView, Listed, Listing, MAX_COUNTED, MAX_SHOWN_RUNNING},
         selection::{Bookmark, Change, Condition, Field, Selection, WaitingFollowUp},
         short_id::ShortId,
         truncated,
     },
-    node::{
-        local::{LocalQueues, inherit_pause},
-        replicated::Replicated,
-        report::replica_rows,
-    },
+    node::{replicated::Replicated, report::replica_rows},
     options::{
         limits::Limits,
         retry::{Retries, retry_policy},

@@ -82,7 +82,6 @@ mod push;
 #[cfg(test)]
 mod recorded_tests;
 mod state;
-mod targets;
 mod view;
 
 pub use api::{

@@ -1,13 +1,9 @@
-//! The requests of clients to the leader of the replicated queues. Fields and variants may be added.
+//! The requests of clients to the leader of the replicated queues.
 //!
 //! A *bundle* is the commands that a client's session sends together. The *weight* of a request or a command is an upper
 //! bound for the bytes that it adds to an entry of the log.
 //!
-//! A leader ignores a field that it does not know, and fails on such a variant. So what needs a later format
-//! travels in variants that the releases before that format lack.
-//!
-//! A *format* is a version of the log (`entry::Format`). A *service* is the number under which a node takes one kind of
-//! calls. Each admits only so many calls at a time.
+//! A *service* is the number under which a node takes one kind of calls. Each admits only so many calls at a time.
 
 use std::time::Duration;
 
@@ -20,14 +16,14 @@ use crate::{
     BatchCounts, JobState, QueueChange, QueueJob, QueueStatus, ScheduleStatus, SubscriptionStatus,
     base::content::PART_LEN,
     entry::{
-        BundleId, Cursor, Event, Format, JobNumber, Millis, NewJob, Obstacle, Origin, Outcome,
-        PushOptions, Recurring, RestorePosition, Role, Settings,
+        BundleId, Cursor, Event, JobNumber, Millis, NewJob, Obstacle, Origin, Outcome, PushOptions,
+        Recurring, RestorePosition, Role, Settings,
         backup::{Additions, Head, Record},
     },
     info::{
         JobPage,
         listed::{FoundJob, JobList, Listing},
-        selection::{Change, Page, PageChange, PageRequest, Selection},
+        selection::{Page, PageChange, PageRequest, Selection},
         status::{JobEnd, JobStatus},
     },
     options::{
@@ -47,7 +43,7 @@ const QUERIES: u8 = 42;
 pub(crate) const STATUS: u8 = 47;
 /// The service at which each such node tells the time on its wall clock, in milliseconds since 1970.
 pub(crate) const WALL_CLOCK: u8 = 48;
-/// The service at which the leader holds the requests for room, which must not hold up others. Release 0.6 lacks it.
+/// The service at which the leader holds the requests for room, which must not hold up others.
 const ROOM: u8 = 49;
 /// The services at which the leader takes a [`Request`].
 pub(crate) const SERVICES: [u8; 4] = [COMMANDS, PARTS, QUERIES, ROOM];
@@ -70,7 +66,7 @@ const ROLE_WEIGHT: usize = 24;
 const SELECTED_WEIGHT: usize = 48;
 /// Exceeds the encoded length of an [`Origin`].
 const ORIGIN_WEIGHT: usize = 64;
-/// The maximum length of a unique key, in bytes. Earlier releases have stored reasons of this length, too.
+/// The maximum length of a unique key, in bytes. Stored jobs can have reasons of this length, too.
 pub const MAX_TEXT_LEN: usize = 4096;
 /// The reason of a failure is cut to this many bytes, as workers do before they report it.
 pub(crate) const MAX_REASON_LEN: usize = 1000;
@@ -107,8 +103,6 @@ pub(crate) const FOLLOW_UP_OPTIONS: &str = "the follow-up of a batch takes no id
 
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) enum Request {
-    /// A bundle of commands that format 1 has.
-    #[serde(rename = "Batch")]
     Bundle(BundleId, Vec<Command>),
     /// One of the first parts of a large job. The push has the rest of its content.
     Part {
@@ -119,20 +113,13 @@ pub(crate) enum Request {
     /// The last outcomes of the workers of a process that is about to exit. The answer follows their commit.
     Outcomes(Vec<FencedOutcome>),
     Query(Query),
-    /// A bundle with a command that needs format 2.
-    #[serde(rename = "Batch2")]
-    Bundle2(BundleId, Vec<Command>),
     Lease(LeaseRequest),
     Backup(BackupRequest),
     /// Makes the tokens of singletons exceed the last one of a backup.
     RestoreToken(i64),
-    /// A bundle with a command that needs format 3.
-    Bundle3(BundleId, Vec<Command>),
     /// A bundle that is sent while those with the listed ids are in flight. It is applied only if each of them is the last
-    /// one of its session by then. Release 0.5 cannot decode it.
+    /// one of its session by then.
     BundleAhead(BundleId, Vec<Command>, Vec<BundleId>),
-    /// A bundle with a push that has `until_begun`. Release 0.6 would ignore that option, but cannot decode this.
-    BundleUntilBegun(BundleId, Vec<Command>),
     /// The leader holds its answer for a moment, until there is room.
     Room(RoomRequest),
 }
@@ -157,8 +144,6 @@ pub(crate) enum BackupRequest {
         backup: u64,
         index: u64,
     },
-    /// Like `Begin`, from a client that can write version 2. Release 0.5 cannot decode it.
-    Begin2,
 }
 
 /// A request for the lease of a singleton.
@@ -178,17 +163,14 @@ pub(crate) enum LeaseAction {
     Release,
 }
 
-/// The options of a push that release 0.4 lacks. Most need format 2.
+/// The options that few pushes have. They are boxed, which keeps all other commands small.
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct PushExtras {
     pub(crate) retries: Retries,
     /// When the job is due, in milliseconds since 1970. This replaces its delay.
     pub(crate) at: Option<Millis>,
-    /// This needs format 3.
-    #[serde(default)]
     pub(crate) role: Option<Role>,
-    /// The leader decides whether the push replaces the job with its key. This needs no later format.
-    #[serde(default)]
+    /// The leader decides whether the push replaces the job with its key.
     pub(crate) until_begun: bool,
 }
 
@@ -197,11 +179,9 @@ pub(crate) struct Command {
     /// The name of the queue, or for a publish that of the topic.
     pub(crate) queue: Namespace,
     pub(crate) action: Action,
-    /// The command belongs to a list, whose later commands must not overtake it. Release 0.6 ignores this.
-    #[serde(default)]
+    /// The command belongs to a list, whose later commands must not overtake it.
     pub(crate) is_in_list: bool,
-    /// Set if the client waits for room after a refusal. Release 0.6 ignores this too.
-    #[serde(default)]
+    /// Set if the client waits for room after a refusal.
     pub(crate) attempt: Option<Attempt>,
 }
 
@@ -223,27 +203,25 @@ pub(crate) enum Action {
         job: NewJob,
         size: u64,
         content: Bytes,
-        #[serde(default)]
         options: PushOptions,
-        #[serde(default)]
         extras: Option<Box<PushExtras>>,
     },
     Change(QueueChange, Option<Cursor>),
-    /// Removes the queue, unless it has jobs.
-    Delete,
     /// Prepares the queue for jobs from a disk, with the settings and the pause that they had there.
     Adopt(Settings, Option<Origin>),
     /// Lets the receipts of these jobs expire after this time.
     Release(Vec<Origin>, Millis),
     /// Removes a job, or has its worker stop it.
     Cancel(JobId),
-    /// Creates the queue unless it exists, and changes the limits that are set. With `true`, the others are removed.
-    Limit(Limits, bool),
+    /// Creates the queue unless it exists, and changes the limits that are set. With `clears`, the others are removed.
+    Limit {
+        limits: Limits,
+        group_rate: Option<Rate>,
+        clears: bool,
+    },
     /// Creates the queue unless it exists, and adds or replaces the schedule with this name.
     Schedule(Box<str>, Box<Recurring>),
     Unschedule(Box<str>),
-    /// Like `Limit`, and sets the rate for each group.
-    LimitWithGroupRate(Limits, bool, Rate),
     CancelGroup(Box<str>),
     /// Retries the failed jobs of a group.
     RetryGroup(Box<str>, Option<Cursor>),
@@ -272,14 +250,11 @@ pub(crate) enum Action {
     },
     ForgetBatch(JobId),
     ForgetUnusedBatches,
-    /// Changes no queue. It goes before several commands of which a later one needs format 3, so that older founders refuse
-    /// before anything has changed.
-    BeginFormat3,
     /// Begins a [run](crate::entry::Step::BeginRun).
     BeginRun,
-    /// It is the only command of its bundle, because it can take many steps. Release 0.6 cannot decode it.
+    /// It is the only command of its bundle, because it can take many steps.
     ChangeSelected(Box<PageChange>),
-    /// Discards the jobs of the queue, and removes it. It is the only command of its bundle too. Release 0.7 cannot decode it.
+    /// Discards the jobs of the queue, and removes it. It is the only command of its bundle too.
     ///
     /// The outcome is `Changed`, with a `rest` if the command must be repeated. Any other has changed nothing: `NoQueue`,
     /// `Status` for a running or cancelled job that is in the way, and `HasJobs` if pushes wait for room.
@@ -296,8 +271,8 @@ pub(crate) enum Query {
         after: Option<Namespace>,
     },
     Queue(Namespace),
-    /// A number that changes with the names of the queues.
-    Generation,
+    /// Only a leader with a majority answers this with [`Answer::Leads`].
+    Probe,
     Jobs {
         queue: Namespace,
         state: JobState,
@@ -333,8 +308,7 @@ pub(crate) enum Query {
         queue: Namespace,
         after: Option<Box<str>>,
     },
-    /// Whether workers should stop these jobs, which they have got with these stamps. Release 0.4 cannot decode it,
-    /// nor those that follow.
+    /// Whether workers should stop these jobs, which they have got with these stamps.
     Loans(Vec<(Namespace, JobId, u64)>),
     /// Like `Ends`, but the leader holds its answer for a moment, until one of the jobs ends.
     NextEnds(Vec<(Namespace, JobId)>),
@@ -355,8 +329,7 @@ pub(crate) enum Query {
         after: Option<JobNumber>,
         most: usize,
     },
-    /// Why this node could not keep a replica of the queues as they are now. Release 0.5 cannot decode it, nor those that
-    /// follow.
+    /// Why this node could not keep a replica of the queues as they are now.
     WhyUnfit(NodeId),
     /// The subscriptions of a queue whose patterns follow `after`, one page at a time.
     Subscriptions {
@@ -364,23 +337,16 @@ pub(crate) enum Query {
         after: Option<Box<str>>,
     },
     BatchCounts(JobId),
-    /// Release 0.6 cannot decode it.
     Select(Box<PageRequest>),
 }
 
 #[derive(Serialize, Deserialize)]
 pub(crate) enum Answer {
-    /// The outcome of each command. `seen` is for the next [`BundleId`]. `refusals` explains each [`Outcome::Full`], and
-    /// `full` sums them up for the clients of release 0.5 and before.
+    /// The outcome of each command. `seen` is for the next [`BundleId`]. `refusals` explains each [`Outcome::Full`].
     Applied {
         outcomes: Vec<Outcome>,
         seen: u64,
-        full: Option<String>,
-        #[serde(default)]
         refusals: Vec<Refusal>,
-        /// Announces that the leader knows [`Request::BundleAhead`].
-        #[serde(default)]
-        takes_ahead: bool,
     },
     /// Nothing was applied now, but the state cannot tell whether an earlier copy of the bundle was.
     Forgotten {
@@ -389,7 +355,7 @@ pub(crate) enum Answer {
     /// The part or the outcomes are committed.
     Committed,
     Queues(Vec<QueueStatus>),
-    Generation(u64),
+    Leads,
     Jobs(Vec<QueueJob>),
     Status(JobStatus),
     Read(Option<ContentPart>),
@@ -418,14 +384,12 @@ pub(crate) enum Answer {
     Counts(JobCounts),
     /// The token of a lease that is granted or renewed, or `None` if the offer does not have it.
     Lease(Option<i64>),
-    BackupBegun(Head),
+    BackupBegun(Head, Additions),
     /// An encoded frame, or `None` if this leader does not have the backup.
     BackupFrame(Option<Bytes>),
-    /// The request needs a format that cannot begin now, or a search that is not over, for this reason. It has changed
-    /// nothing.
+    /// The request needs a search that is not over, for this reason. It has changed nothing.
     NotYet(String),
     WhyUnfit(Option<String>),
-    BackupBegun2(Head, Additions),
     Subscriptions(Vec<SubscriptionStatus>),
     BatchCounts(Option<BatchCounts>),
     /// A [`Request::BundleAhead`] does not follow the bundles that it names. It has changed nothing.
@@ -447,7 +411,7 @@ pub(crate) struct Refusal {
     pub(crate) queue: Option<u32>,
 }
 
-/// What is in the way of a refused command. Later releases may add variants.
+/// What is in the way of a refused command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) enum Cause {
     /// The queue is being restored.
@@ -458,9 +422,6 @@ pub(crate) enum Cause {
     Bound,
     /// The memory or the disks of the founders.
     Founders,
-    /// The leader has named no cause, or one that this release does not know.
-    #[serde(other)]
-    Unknown,
 }
 
 impl From<Obstacle> for Cause {
@@ -499,46 +460,11 @@ pub(crate) struct ContentPart {
 }
 
 impl Request {
-    /// Returns the request for a bundle, in a variant that a release can decode only if it knows all the commands.
-    pub(crate) fn bundle(id: BundleId, commands: Vec<Command>) -> Self {
-        if commands.iter().any(|command| command.action.is_until_begun()) {
-            return Self::BundleUntilBegun(id, commands);
-        }
-
-        match format_of(&commands) {
-            Format::One => Self::Bundle(id, commands),
-            Format::Two => Self::Bundle2(id, commands),
-            Format::Three => Self::Bundle3(id, commands),
-        }
-    }
-
     /// Returns the commands of a bundle, and none for any other request.
     pub(crate) fn commands(&self) -> &[Command] {
         match self {
-            Self::Bundle(_, commands)
-            | Self::Bundle2(_, commands)
-            | Self::Bundle3(_, commands)
-            | Self::BundleUntilBegun(_, commands)
-            | Self::BundleAhead(_, commands, _) => commands,
+            Self::Bundle(_, commands) | Self::BundleAhead(_, commands, _) => commands,
             _ => &[],
-        }
-    }
-
-    /// Returns the format that the queues need for this request. A query needs only a leader that knows that format.
-    pub(crate) fn format(&self) -> Format {
-        match self {
-            Self::Bundle(_, commands)
-            | Self::BundleUntilBegun(_, commands)
-            | Self::BundleAhead(_, commands, _) => format_of(commands),
-            Self::Bundle2(_, commands) => format_of(commands).max(Format::Two),
-            Self::Bundle3(..)
-            | Self::Query(Query::Subscriptions { .. } | Query::BatchCounts(_)) => Format::Three,
-            Self::Lease(_) | Self::RestoreToken(_) => Format::Two,
-            Self::Part { .. }
-            | Self::Outcomes(_)
-            | Self::Query(_)
-            | Self::Backup(_)
-            | Self::Room(_) => Format::One,
         }
     }
 
@@ -558,22 +484,10 @@ impl Request {
         }
     }
 
-    /// Names what the request is for, if it needs a leader of release 0.7 whatever the format is.
-    pub(crate) fn feature_of_0_7(&self) -> Option<&'static str> {
-        match self {
-            Self::BundleUntilBegun(..) => Some("`until_begun`"),
-            Self::Room(_) => Some("the queue is full, and waiting for room"),
-            _ => self.selection().map(|_| "selecting jobs"),
-        }
-    }
-
     /// Returns the service to which the request is sent.
     pub(crate) fn service(&self) -> u8 {
         match self {
             Self::Bundle(..)
-            | Self::Bundle2(..)
-            | Self::Bundle3(..)
-            | Self::BundleUntilBegun(..)
             | Self::BundleAhead(..)
             | Self::Outcomes(_)
             | Self::RestoreToken(_) => COMMANDS,
@@ -583,16 +497,12 @@ impl Request {
         }
     }
 
-    /// Checks the limits that keep entries and the state small. Clients of this version stay within them. `limit` is
+    /// Checks the limits that keep entries and the state small. Clients stay within them. `limit` is
     /// the maximum size of a job, in bytes.
     pub(crate) fn check(&self, limit: u64) -> Result<(), String> {
         let is_within_limits = match self {
             Self::BundleAhead(_, _, earlier) if earlier.len() >= MAX_BUNDLES_IN_FLIGHT => false,
-            Self::Bundle(_, commands)
-            | Self::Bundle2(_, commands)
-            | Self::Bundle3(_, commands)
-            | Self::BundleUntilBegun(_, commands)
-            | Self::BundleAhead(_, commands, _) => {
+            Self::Bundle(_, commands) | Self::BundleAhead(_, commands, _) => {
                 for command in commands {
                     command.action.check()?;
                     if matches!(command.action, Action::Publish { .. }) {
@@ -648,11 +558,7 @@ impl Request {
     /// Returns an upper bound for the bytes that the request adds to an entry.
     pub(crate) fn weight(&self) -> usize {
         match self {
-            Self::Bundle(_, commands)
-            | Self::Bundle2(_, commands)
-            | Self::Bundle3(_, commands)
-            | Self::BundleUntilBegun(_, commands)
-            | Self::BundleAhead(_, commands, _) => {
+            Self::Bundle(_, commands) | Self::BundleAhead(_, commands, _) => {
                 REQUEST_WEIGHT + commands.iter().map(Command::weight).sum::<usize>()
             }
             Self::Part { content, .. } => REQUEST_WEIGHT + content.len(),
@@ -664,11 +570,7 @@ impl Request {
     /// Returns whether the request is a reason to found the Raft group if the cluster has none.
     pub(crate) fn needs_raft_group(&self) -> bool {
         match self {
-            Self::Bundle(_, commands)
-            | Self::Bundle2(_, commands)
-            | Self::Bundle3(_, commands)
-            | Self::BundleUntilBegun(_, commands)
-            | Self::BundleAhead(_, commands, _) => {
+            Self::Bundle(_, commands) | Self::BundleAhead(_, commands, _) => {
                 commands.iter().any(|command| command.action.needs_raft_group())
             }
             Self::Part { .. } | Self::RestoreToken(_) => true,
@@ -684,47 +586,14 @@ impl Action {
         matches!(
             self,
             Self::Open(_)
-                | Self::Adopt(_, Some(_))
+                | Self::Adopt(..)
                 | Self::Push { .. }
-                | Self::Limit(..)
-                | Self::LimitWithGroupRate(..)
+                | Self::Limit { .. }
                 | Self::Schedule(..)
                 | Self::SetBound(_)
                 | Self::Subscribe { .. }
                 | Self::Publish { .. }
-                | Self::BeginFormat3
         )
-    }
-
-    /// Returns the format that the queues need for this action.
-    pub(crate) fn format(&self) -> Format {
-        match self {
-            Self::Open(settings) => settings.format(),
-            Self::ChangeSelected(page) if page.change == Change::RunNow => Format::Three,
-            Self::Push { extras: Some(extras), .. } => extras.format(),
-            Self::LimitWithGroupRate(..)
-            | Self::CancelGroup(_)
-            | Self::RetryGroup(..)
-            | Self::SetSchedulePaused(..)
-            | Self::RunSchedule(..)
-            | Self::Restore(..)
-            | Self::Restored(_)
-            | Self::ResumeRestored => Format::Two,
-            Self::SetBound(_)
-            | Self::RunNow(_)
-            | Self::Subscribe { .. }
-            | Self::Unsubscribe(_)
-            | Self::Publish { .. }
-            | Self::ForgetBatch(_)
-            | Self::ForgetUnusedBatches
-            | Self::BeginRun
-            | Self::BeginFormat3 => Format::Three,
-            _ => Format::One,
-        }
-    }
-
-    pub(crate) fn is_until_begun(&self) -> bool {
-        matches!(self, Self::Push { extras: Some(extras), .. } if extras.until_begun)
     }
 
     /// Returns why the action is invalid. A client checks this first, because the leader refuses the whole bundle.
@@ -737,16 +606,15 @@ impl Action {
                     None => Ok(()),
                 }
             }
-            Self::LimitWithGroupRate(limits, _, rate) => {
-                limits.check()?;
-                rate.check("rate_per_group")
-            }
             Self::CancelGroup(name) | Self::RetryGroup(name, _) => check_name("group", name),
             Self::ChangeSelected(page) if page.jobs.len() > MAX_BUNDLE_COMMANDS => {
                 Err("a page of the selection has too many jobs".into())
             }
             Self::ChangeSelected(page) => page.selection.check(),
-            Self::Limit(limits, _) => limits.check(),
+            Self::Limit { limits, group_rate, .. } => {
+                limits.check()?;
+                group_rate.map_or(Ok(()), |rate| rate.check("rate_per_group"))
+            }
             Self::SetBound(bound) => check_bound(*bound),
             Self::Subscribe { pattern, .. } | Self::Unsubscribe(pattern) => check_pattern(pattern),
             Self::Publish { event, .. } => event.options.check(&event.into()),
@@ -818,16 +686,6 @@ pub(crate) fn check_records(records: &[Record]) -> Result<(), String> {
 }
 
 impl PushExtras {
-    fn format(&self) -> Format {
-        if self.role.is_some() {
-            Format::Three
-        } else if self.until_begun && self.at.is_none() && self.retries == Retries::NONE {
-            Format::One
-        } else {
-            Format::Two
-        }
-    }
-
     fn check(&self, job: &NewJob, options: &PushOptions) -> Result<(), String> {
         if self.until_begun && job.unique.is_none() {
             return Err("`until_begun` needs a unique key".into());
@@ -861,16 +719,6 @@ impl PushOptions {
         }
         check_group(self.group.as_deref())
     }
-}
-
-/// Returns the first format that has all of these commands.
-fn format_of(commands: &[Command]) -> Format {
-    commands.iter().map(|command| command.action.format()).max().unwrap_or_default()
-}
-
-/// Says why a request is refused that needs a later format than the founders with these addresses understand.
-pub(crate) fn needs_upgrade(format: Format, founders: &str) -> String {
-    format!("this needs dchan {} or later on all founders: upgrade {founders}", format.release())
 }
 
 fn check_group(group: Option<&str>) -> Result<(), String> {
@@ -928,19 +776,16 @@ impl Command {
             ) => reason.len(),
             Action::Open(_)
             | Action::Change(..)
-            | Action::Delete
             | Action::DeleteWithJobs { .. }
             | Action::Cancel(_)
             | Action::RunNow(_)
-            | Action::Limit(..)
-            | Action::LimitWithGroupRate(..)
+            | Action::Limit { .. }
             | Action::SetBound(_)
             | Action::Restored(_)
             | Action::ResumeRestored
             | Action::ForgetBatch(_)
             | Action::ForgetUnusedBatches
-            | Action::BeginRun
-            | Action::BeginFormat3 => 0,
+            | Action::BeginRun => 0,
         };
         COMMAND_WEIGHT + self.queue.as_str().len() + variable
     }

@@ -1,7 +1,7 @@
 //! All that a push says about its job, and its forms on the wire and in the log.
 //!
 //! The API builds a [`Push`], and the leader decides on one. Requests and entries spread the same options over several
-//! types and variants, because each release must fail on what it does not know, and decode the rest. This module converts
+//! types and variants, so that a plain push stays small, and because no stored type may change. This module converts
 //! between them, so a new option needs a field here and a place in [`Push::into_action`] and [`Push::into_step`].
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -59,7 +59,6 @@ impl Push {
     pub(crate) fn into_action(self, size: u64, content: Bytes) -> Action {
         let Self { job, options, retries, until_begun, role, at } = self;
 
-        // Founders of release 0.4 refuse extras, so a push that can do without them has none.
         let extras = PushExtras { retries, at, role, until_begun };
         let extras = (extras != PushExtras::default()).then(|| Box::new(extras));
         Action::Push { job, size, content, options, extras }
@@ -81,7 +80,7 @@ impl Push {
         Self { job, options, retries, until_begun, role, at }
     }
 
-    /// Returns the step of the earliest format that can express the push.
+    /// Returns the smallest step that can express the push.
     pub(crate) fn into_step(self, queue: Namespace, placement: Placement) -> Step {
         // The leader has turned the two others into a delay and a replacement.
         let Self { job, options, retries, role, at: _, until_begun: _ } = self;

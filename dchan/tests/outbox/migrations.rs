@@ -92,7 +92,7 @@ async fn the_schema_changes_no_table_that_exists() {
     let Some((server, database)) = Postgres::start().await else {
         return;
     };
-    let of_0_6 = include_str!("../../../tests/compat/outbox-0.6.0.sql");
+    let of_0_6 = include_str!("../../../tests/stored/outbox-0.6.0.sql");
     database.batch_execute(&of_0_6.replace("dchan_outbox", "old")).await.unwrap();
 
     // Nor does it wait for the application's transactions.

@@ -30,7 +30,7 @@ async fn zero_values_are_unset_in_the_table_of_0_6() {
     let (_cluster, node) = start_node().await;
     database.batch_execute("DROP TABLE dchan_outbox").await.unwrap();
     database
-        .batch_execute(include_str!("../../../tests/compat/outbox-0.6.0.sql"))
+        .batch_execute(include_str!("../../../tests/stored/outbox-0.6.0.sql"))
         .await
         .unwrap();
     database
@@ -111,7 +111,7 @@ async fn the_table_of_0_7_is_relayed() {
     let (_cluster, node) = start_node().await;
     for statement in [
         "DROP TABLE dchan_outbox",
-        include_str!("../../../tests/compat/outbox-0.7.0.sql"),
+        include_str!("../../../tests/stored/outbox-0.7.0.sql"),
         "GRANT SELECT, UPDATE, DELETE ON dchan_outbox TO shop",
         "INSERT INTO dchan_outbox (queue, unique_key, until_begun, job) VALUES ('q', 'k', true, '7')",
     ] {

@@ -1,7 +1,7 @@
 //! Reads all jobs of a queue with their states, to import them into another queue or cluster.
 
-use dchan_core::{Headers, JobId, Namespace, StoredMessage};
-use futures::{Stream, StreamExt, future::BoxFuture, stream};
+use dchan_core::{JobId, Namespace};
+use futures::{Stream, StreamExt, stream};
 
 use crate::{
     QueueError, QueueJob,
@@ -16,7 +16,7 @@ const MAX_READS: usize = 8;
 /// An export of one queue, in push order. It includes each job that is in the queue from its beginning to its end, and
 /// none that is pushed later.
 pub struct Export<'a> {
-    source: &'a dyn ExportSource,
+    client: &'a Client,
     queue: &'a Namespace,
     /// The number of the last job that was listed.
     after: Option<u64>,
@@ -28,8 +28,8 @@ pub struct Export<'a> {
 
 impl<'a> Export<'a> {
     /// Begins an export.
-    pub fn new(source: &'a dyn ExportSource, queue: &'a Namespace) -> Self {
-        Self { source, queue, after: None, end: None, retries: Vec::new() }
+    pub fn new(client: &'a Client, queue: &'a Namespace) -> Self {
+        Self { client, queue, after: None, end: None, retries: Vec::new() }
     }
 
     /// Lists the next jobs. Returns an empty list at the end.
@@ -38,7 +38,8 @@ impl<'a> Export<'a> {
     ///
     /// See [`QueueError`].
     pub async fn next_page(&mut self) -> Result<Vec<QueueJob>, QueueError> {
-        let JobPage { mut jobs, end, retries } = self.source.page(self.queue, self.after).await?;
+        let JobPage { mut jobs, end, retries } =
+            self.client.all_jobs(self.queue, self.after).await?;
         self.retries = retries;
 
         // The first page fixes the end, so that an export finishes while jobs are being pushed.
@@ -59,7 +60,7 @@ impl<'a> Export<'a> {
     }
 
     async fn read_one(&self, job: QueueJob) -> Result<Option<ExportedJob>, QueueError> {
-        let Some((headers, message)) = self.source.content(self.queue, job.id).await? else {
+        let Some((headers, message)) = self.client.read(self.queue, job.id).await? else {
             return Ok(None);
         };
 
@@ -68,40 +69,5 @@ impl<'a> Export<'a> {
             None => Retries::default(),
         };
         Ok(Some(ExportedJob::new(job, retries, headers, message)))
-    }
-}
-
-/// The queues that an [`Export`] reads: the replicated ones, or the local ones of one node.
-pub trait ExportSource: Sync {
-    /// Lists the next jobs in any state whose numbers follow `after`.
-    fn page<'a>(
-        &'a self,
-        queue: &'a Namespace,
-        after: Option<u64>,
-    ) -> BoxFuture<'a, Result<JobPage, QueueError>>;
-
-    /// Reads the content of a job. Returns `None` if the queue has no such job.
-    fn content<'a>(
-        &'a self,
-        queue: &'a Namespace,
-        job: JobId,
-    ) -> BoxFuture<'a, Result<Option<(Headers, StoredMessage)>, QueueError>>;
-}
-
-impl ExportSource for Client {
-    fn page<'a>(
-        &'a self,
-        queue: &'a Namespace,
-        after: Option<u64>,
-    ) -> BoxFuture<'a, Result<JobPage, QueueError>> {
-        Box::pin(async move { Ok(self.all_jobs(queue, after).await?) })
-    }
-
-    fn content<'a>(
-        &'a self,
-        queue: &'a Namespace,
-        job: JobId,
-    ) -> BoxFuture<'a, Result<Option<(Headers, StoredMessage)>, QueueError>> {
-        Box::pin(async move { Ok(self.read(queue, job).await?) })
     }
 }

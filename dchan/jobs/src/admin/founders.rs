@@ -143,11 +143,11 @@ async fn check_new(node: &Node, client: &Client, addr: &Addr) -> Result<NodeId, 
             Ok(None) => return Ok(**id),
             Ok(Some(fault)) => Unfit { reason: fault, is_final: true },
             Err(CallError::NoServer { .. }) if !entry.tags.contains_key(QUEUES_TAG) => Unfit {
-                reason: "it has no data directory, or its program has no queues or is of dchan 0.2 or earlier".into(),
+                reason: "it has no data directory, or its program has no queues".into(),
                 is_final: true,
             },
             Err(CallError::NoServer { .. }) => {
-                Unfit { reason: "it is down, or runs dchan 0.3 or earlier".into(), is_final: false }
+                Unfit { reason: "it is down or starting".into(), is_final: false }
             }
             Err(error) => {
                 Unfit { reason: format!("it does not answer ({error})"), is_final: false }

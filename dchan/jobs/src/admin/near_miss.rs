@@ -26,7 +26,7 @@ pub struct NearMiss {
 }
 
 impl NearMiss {
-    /// Looks for a near miss of a selection that has no job. A leader of 0.7 finds no similar texts.
+    /// Looks for a near miss of a selection that has no job.
     ///
     /// # Errors
     ///
@@ -84,12 +84,7 @@ impl NearMiss {
 
     async fn scan(client: &Client, selection: &Selection) -> Result<Option<Self>, ClientError> {
         for (varied, difference) in Self::variations(selection) {
-            let may_be_unknown = varied.feature_of_0_8().is_some();
             let mut scan = Scan::new(client, varied).at_most(1);
-            if may_be_unknown && !scan.is_supported().await? {
-                continue;
-            }
-
             while !scan.is_over() {
                 if let Some(view) = scan.list_next().await?.pop() {
                     return Ok(Some(Self { id: view.job.id, state: view.job.state, difference }));
@@ -118,7 +113,7 @@ fn others_than(condition: &Condition) -> Vec<(Condition, &'static str)> {
             }
             others.push((Condition::Resembles(Field::Content, text.clone()), SIMILAR));
             others.push((
-                Condition::reason(text.clone()),
+                Condition::Reason(text.clone()),
                 "has the text in its last error, and not in its content",
             ));
             others.push((
@@ -126,7 +121,7 @@ fn others_than(condition: &Condition) -> Vec<(Condition, &'static str)> {
                 "has the text as its group, and not in its content",
             ));
         }
-        Condition::Reason(text) | Condition::ReasonPattern(text) => {
+        Condition::Reason(text) => {
             others.push((Condition::Resembles(Field::Reason, text.clone()), SIMILAR));
             others.push((
                 Condition::Contains(text.clone()),

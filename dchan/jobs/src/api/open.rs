@@ -13,18 +13,14 @@ use dchan_core::{Namespace, Node, internal::Erased};
 use crate::{
     OpenQueueError, ReplicatedQueue,
     client::ClientError,
-    entry::{Format, Settings},
-    node::{
-        local::{LocalQueues, inherit_pause},
-        replicated::Replicated,
-    },
+    entry::Settings,
+    node::replicated::Replicated,
     options::{
         limits::{Limits, Rate, check_bound},
         retry::Retries,
         topic::check_pattern,
         warnings,
     },
-    protocol::Action,
 };
 
 /// A builder for a [`ReplicatedQueue`], returned by `Node::jobs`. Await it to open the queue.
@@ -41,7 +37,6 @@ pub struct OpenJobs<T> {
 struct Opening {
     node: Node,
     replicated: Arc<Replicated>,
-    local: Arc<dyn LocalQueues>,
     name: String,
     settings: Settings,
     limits: Limits,
@@ -68,16 +63,10 @@ enum BoundChange {
 
 impl<T> OpenJobs<T> {
     #[doc(hidden)]
-    pub fn new(
-        node: Node,
-        replicated: Arc<Replicated>,
-        local: Arc<dyn LocalQueues>,
-        name: &str,
-    ) -> Self {
+    pub fn new(node: Node, replicated: Arc<Replicated>, name: &str) -> Self {
         let opening = Opening {
             node,
             replicated,
-            local,
             name: name.into(),
             settings: Settings::default(),
             limits: Limits::default(),
@@ -235,32 +224,18 @@ impl Opening {
                 client.warn(&name, warnings::KEEPS_NO_OUTCOMES);
             }
 
-            // If the local queues of this name are paused in the whole cluster, this creates the queue as a paused one.
-            inherit_pause(client, &*self.local, &name).await?;
-
-            // An older founder refuses a command that needs a later format. Such commands come first, so that a refusal
-            // changes nothing. Subscriptions and the bound need format 3, and the settings or the limits may need format 2.
-            if !self.subscriptions.is_empty() {
-                client.submit(&name, Action::BeginFormat3).await?;
-            }
+            // The bound comes first, because the pushes that wait for room go on as soon as the queue exists.
             if let BoundChange::Set(bound) = self.bound {
                 client.set_bound(&name, bound).await?;
             }
-            if self.settings.format() > Format::One {
-                client.open(&name, self.settings.clone()).await?;
-                self.set_limits(&name).await?;
-            } else {
-                self.set_limits(&name).await?;
-                client.open(&name, self.settings.clone()).await?;
-            }
+            self.set_limits(&name).await?;
+            client.open(&name, self.settings.clone()).await?;
 
             // Subscriptions come last, so that the first events run under the settings and limits above.
             for Subscription { pattern, may_miss } in &self.subscriptions {
                 client.subscribe(&name, pattern, *may_miss).await?;
             }
 
-            // This node may still have jobs in a local queue of the same name.
-            self.local.clone().hand_over(&name).await?;
             Ok(name)
         })
     }

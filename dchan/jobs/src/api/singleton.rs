@@ -21,7 +21,6 @@ use crate::{
     client::ClientError,
     node::replicated::Replicated,
     protocol::{LeaseAction, LeaseRequest, check_name},
-    targets::SINGLETON,
 };
 
 /// How long a lease is valid after its last confirmed renewal was sent.
@@ -150,7 +149,7 @@ impl Singleton {
         loop {
             let mut offer = Offer::new(self);
             let lease = offer.acquire().await?;
-            info!(target: SINGLETON, name, token = lease.token, "a singleton begins on this node");
+            info!(name, token = lease.token, "a singleton begins on this node");
 
             let began = Instant::now();
             let end = tokio::select! {
@@ -163,13 +162,13 @@ impl Singleton {
 
             match end {
                 RunEnd::Returned => {
-                    info!(target: SINGLETON, name, "a singleton has returned, and is offered again")
+                    info!(name, "a singleton has returned, and is offered again")
                 }
                 RunEnd::Failed(reason) => {
-                    warn!(target: SINGLETON, name, reason, "a singleton has failed, and is offered again")
+                    warn!(name, reason, "a singleton has failed, and is offered again")
                 }
                 RunEnd::LeaseLost => {
-                    warn!(target: SINGLETON, name, "a singleton is stopped, because its lease could not be renewed");
+                    warn!(name, "a singleton is stopped, because its lease could not be renewed");
                     // The task is not at fault, so it needs no backoff.
                     continue;
                 }
@@ -260,7 +259,7 @@ impl<'a> Offer<'a> {
                 }
                 Err(error) => {
                     if let Some(held) = log.pass("offer") {
-                        warn!(target: SINGLETON, name = &**name, %error, suppressed = held.lines(), "a singleton waits for the founders");
+                        warn!(name = &**name, %error, suppressed = held.lines(), "a singleton waits for the founders");
                     }
                 }
             }
@@ -292,7 +291,7 @@ impl<'a> Offer<'a> {
             match answer {
                 Ok(Ok(Some(token))) if token == lease.token => *lease.deadline.lock() = renewed,
                 // The lease holds until its deadline, and the next renewal may find a leader.
-                Ok(Err(error)) => debug!(target: SINGLETON, %error, "a lease is not renewed"),
+                Ok(Err(error)) => debug!(%error, "a lease is not renewed"),
                 // The leader has revoked the lease, or the deadline has passed.
                 Ok(Ok(_)) | Err(_) => return,
             }
@@ -323,7 +322,7 @@ impl Drop for Offer<'_> {
         let stopping = self.stopping.clone();
         self.singleton.replicated.runtime.spawn(environment::task(async move {
             if let Err(error) = replicated.client().lease(request).await {
-                debug!(target: SINGLETON, %error, "a lease is not released, and expires by itself");
+                debug!(%error, "a lease is not released, and expires by itself");
             }
 
             // A graceful shutdown may go on from here.

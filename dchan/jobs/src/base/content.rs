@@ -19,7 +19,8 @@ pub fn encode(headers: &Headers, message: &StoredMessage) -> Bytes {
     // headers, unless its schema is long.
     let buffer = Vec::with_capacity(2 + message.schema.len() + message.value.len());
     // Encoding strings cannot fail.
-    let mut content = postcard::to_io(&(headers, &message.schema), buffer).unwrap_or_default();
+    let mut content =
+        postcard::serialize_with_flavor(&(headers, &message.schema), buffer).unwrap_or_default();
     content.extend_from_slice(&message.value);
     content.into()
 }

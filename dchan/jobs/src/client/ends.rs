@@ -1,7 +1,7 @@
 //! Waits for the ends of jobs, with one task for all callers on a node.
 //!
 //! The task polls the leader once, and then sends a long poll, which the leader holds until one of the jobs has ended.
-//! It only polls, with pauses, while it has too many jobs for one request, or if the leader cannot hold a request.
+//! It only polls, with pauses, while it has too many jobs for one request.
 
 use std::{
     ops::ControlFlow,
@@ -33,9 +33,6 @@ use crate::{
 const MIN_PAUSE: Duration = Duration::from_millis(5);
 const MAX_PAUSE: Duration = Duration::from_millis(250);
 
-/// How long the task only polls after a leader has refused to hold a request.
-const REFUSAL_TIME: Duration = Duration::from_secs(60);
-
 /// A caller that waits for the end of one job.
 struct Waiter {
     job: (Namespace, JobId),
@@ -51,8 +48,6 @@ pub(super) struct EndWatcher {
     has_new: Notify,
     /// The node has stopped, so no waiter is added any more. Changed and read while `new` is locked.
     is_closed: AtomicBool,
-    /// When a leader has last refused to hold a request, because it is of release 0.4.
-    refused_at: Mutex<Option<Instant>>,
 }
 
 impl EndWatcher {
@@ -64,7 +59,6 @@ impl EndWatcher {
             new: Mutex::default(),
             has_new: Notify::new(),
             is_closed: AtomicBool::new(false),
-            refused_at: Mutex::default(),
         })
     }
 
@@ -139,8 +133,7 @@ impl EndWatcher {
 
     /// Waits until the leader tells of an end. Returns `None` if it does not, or if a new waiter comes first.
     async fn long_poll(&self, waiters: &[Waiter]) -> Option<Vec<Option<JobEnd>>> {
-        let is_refused = self.refused_at.lock().is_some_and(|at| at.elapsed() < REFUSAL_TIME);
-        if is_refused || !(1..=MAX_ENDS).contains(&waiters.len()) {
+        if !(1..=MAX_ENDS).contains(&waiters.len()) {
             return None;
         }
 
@@ -158,10 +151,6 @@ impl EndWatcher {
                 if ends.len() == waiters.len() && ends.iter().any(Option::is_some) =>
             {
                 Some(ends)
-            }
-            Err(ClientError::Refused(_)) => {
-                *self.refused_at.lock() = Some(Instant::now());
-                None
             }
             _ => None,
         }

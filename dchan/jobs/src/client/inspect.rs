@@ -8,7 +8,6 @@ use std::time::{Duration, UNIX_EPOCH};
 use dchan_core::{CallError, JobId, MembershipError, Namespace, NodeId, internal::Erased};
 use dchan_raft::internal::{ReplicaState, Status};
 use futures::future::join_all;
-use tokio::time::sleep;
 
 use super::{Client, ClientError};
 use crate::{
@@ -21,19 +20,15 @@ use crate::{
         truncated,
     },
     options::retry::Retries,
-    protocol::{Answer, Copies, MAX_REASON_LEN, Query, Request, STATUS},
+    protocol::{Answer, Copies, MAX_REASON_LEN, Query, STATUS},
     push::Push,
-    view::tags::{has_members, members},
+    view::tags::has_members,
 };
 
 /// How long a node may take to tell what it knows of the group.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long the founders get for a second answer, if too few of them have given a first one.
 const LATE_STATUS_TIMEOUT: Duration = Duration::from_secs(4);
-/// How long a request to a member waits before each check of whether that member is silent.
-const SILENCE_CHECK_PERIOD: Duration = Duration::from_millis(50);
-/// How long a member whose replica the leader misses gets to show that it runs.
-const LIVENESS_TIMEOUT: Duration = Duration::from_millis(200);
 
 impl Client {
     /// Returns whether the cluster has replicated queues, or has had any. It needs no leader.
@@ -49,13 +44,8 @@ impl Client {
         })
     }
 
-    /// Returns whether the view shows a node with a replica of the queues.
-    pub(crate) fn has_members(&self) -> bool {
-        has_members(&self.node)
-    }
-
     async fn ask_if_in_use(&self, within: Duration) -> Result<bool, ClientError> {
-        if self.has_members() {
+        if has_members(&self.node) {
             return Ok(true);
         }
 
@@ -96,20 +86,6 @@ impl Client {
         )))
     }
 
-    /// Returns whether the node `at` leads. Fails if it has a part in the queues, and they have no leader.
-    pub fn is_leader(&self, at: NodeId) -> Erased<'_, Result<bool, ClientError>> {
-        Erased::new(async move {
-            let may_lead = match self.status_of(at).await {
-                Ok(status) => status.is_known,
-                Err(CallError::NoServer { .. }) => false,
-                Err(_) => self.has_members(),
-            };
-
-            // A follower may name a leader that has failed, so only the leader itself can tell.
-            Ok(may_lead && self.replicas().await?.leader == at)
-        })
-    }
-
     /// Returns why this node's replica could not stand in for another one yet. Returns `None` if it could, or if the node
     /// needs none.
     pub fn why_replica_lags(&self) -> Erased<'_, Result<Option<String>, ClientError>> {
@@ -146,53 +122,11 @@ impl Client {
         Erased::new(async move { self.node.ask_node(at, STATUS, (), STATUS_TIMEOUT).await })
     }
 
-    /// Waits until `at` is a member that answers neither the leader nor this node, and returns this node's error.
-    ///
-    /// Race it against a request to that node. The leader hears from its followers all the time, so it knows of a frozen
-    /// one long before a request of a new process times out.
-    pub fn wait_until_silent(&self, at: NodeId) -> Erased<'_, CallError> {
-        Erased::new(async move {
-            loop {
-                sleep(SILENCE_CHECK_PERIOD).await;
-                if !self.is_replica_missing(at).await {
-                    continue;
-                }
-
-                // A node that runs can lack its replica too, for example while it starts or its disk is full.
-                let answer: Result<Status, _> = self
-                    .node
-                    .ask_live_node(at, STATUS, (), LIVENESS_TIMEOUT, LIVENESS_TIMEOUT)
-                    .await;
-                if let Err(error @ (CallError::Busy { .. } | CallError::TimedOut { .. })) = answer {
-                    return error;
-                }
-            }
-        })
-    }
-
-    /// Returns whether a leader says that the replica of the founder `at` is missing.
-    async fn is_replica_missing(&self, at: NodeId) -> bool {
-        let view = self.node.view().borrow().clone();
-        let is_member = members(&view).any(|(id, _)| *id == at);
-        if !is_member {
-            return false;
-        }
-
-        // Without a leader, the caller's request ends by its own timeout.
-        let Ok(replicas) = self.replicas().await else {
-            return false;
-        };
-        let replica = replicas.all.iter().find(|replica| replica.node == at && replica.is_founder);
-        replica.is_some_and(|replica| matches!(replica.state, ReplicaState::Missing(_)))
-    }
-
     /// Returns why a node could not keep a replica of the queues as they are now.
     pub(crate) async fn why_unfit(&self, node: NodeId) -> Result<Option<String>, ClientError> {
-        match self.ask_if_known(Request::Query(Query::WhyUnfit(node))).await? {
-            Some(Answer::WhyUnfit(reason)) => Ok(reason),
-            Some(_) => Err(ClientError::unexpected()),
-            // A leader of release 0.5 or before does not know the question.
-            None => Ok(None),
+        match self.query(Query::WhyUnfit(node)).await? {
+            Answer::WhyUnfit(reason) => Ok(reason),
+            _ => Err(ClientError::unexpected()),
         }
     }
 
@@ -260,44 +194,53 @@ impl Client {
         job: ExportedJob,
         remember: Duration,
     ) -> Result<PushOutcome, ClientError> {
-        let ExportedJob { id, state, attempts, reason, unique, headers, message, .. } = job;
-        let pushed_at = job.pushed_at.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
+        let mut push = Push::for_import(&job)?;
+        push.job.remember = millis(remember);
 
-        // An attempt that was running has no outcome here, so it does not count.
-        let attempts = attempts.saturating_sub(u32::from(state == JobState::Running));
-        let past = Past {
-            pushed_at: pushed_at.try_into().unwrap_or(u32::MAX),
-            attempts: attempts.try_into().unwrap_or(u8::MAX),
-            reason: reason.map(|reason| truncated(&reason, MAX_REASON_LEN).into()),
-            is_failed: state == JobState::Failed,
-        };
-
-        let mut push = Push::from(NewJob {
-            delay: millis(job.due_in),
-            unique: unique.map(Into::into),
-            remember: millis(remember),
-            past: Some(past),
-            ..NewJob::new(id)
-        });
-        push.options = PushOptions {
-            priority: job.priority,
-            group: job.group.map(Into::into),
-            expires_in: job.expires_in.map(millis),
-            replaces: false,
-        };
-
-        // A job counts up to 255 attempts by itself, and its retry options have the rest.
-        push.retries = Retries { overflow: attempts.saturating_sub(u8::MAX.into()), ..job.retries };
-
-        let topic = job.topic.as_deref().map(Namespace::new).transpose();
-        let topic = topic
-            .map_err(|error| ClientError::Refused(format!("the topic is invalid: {error}")))?;
-        push.role = topic.map(Role::Event);
-
+        let ExportedJob { id, headers, message, .. } = job;
         match self.push_with(queue, push, &headers, message, false).await? {
             Outcome::Added => Ok(PushOutcome::Added(id)),
             Outcome::Known { id, state } => Ok(PushOutcome::Known { id, state }),
             _ => Err(ClientError::unexpected()),
         }
+    }
+}
+
+impl Push {
+    /// Returns the push that adds a job with its past and its options.
+    pub(crate) fn for_import(job: &ExportedJob) -> Result<Self, ClientError> {
+        let pushed_at = job.pushed_at.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
+
+        // An attempt that was running has no outcome here, so it does not count.
+        let attempts = job.attempts.saturating_sub(u32::from(job.state == JobState::Running));
+        let past = Past {
+            pushed_at: pushed_at.try_into().unwrap_or(u32::MAX),
+            attempts: attempts.try_into().unwrap_or(u8::MAX),
+            reason: job.reason.as_deref().map(|reason| truncated(reason, MAX_REASON_LEN).into()),
+            is_failed: job.state == JobState::Failed,
+        };
+
+        let mut push = Self::from(NewJob {
+            delay: millis(job.due_in),
+            unique: job.unique.as_deref().map(Into::into),
+            past: Some(past),
+            ..NewJob::new(job.id)
+        });
+        push.options = PushOptions {
+            priority: job.priority,
+            group: job.group.as_deref().map(Into::into),
+            expires_in: job.expires_in.map(millis),
+            replaces: false,
+        };
+
+        // A job counts up to 255 attempts by itself, and its retry options have the rest.
+        let overflow = attempts.saturating_sub(u8::MAX.into());
+        push.retries = Retries { overflow, ..job.retries };
+
+        let topic = job.topic.as_deref().map(Namespace::new).transpose();
+        let topic = topic
+            .map_err(|error| ClientError::Refused(format!("the topic is invalid: {error}")))?;
+        push.role = topic.map(Role::Event);
+        Ok(push)
     }
 }

@@ -19,8 +19,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::ClientError;
 use crate::{
     client::time_limit,
-    entry::Format,
-    protocol::{Answer, Query, Request, needs_upgrade},
+    protocol::{Answer, Query, Request},
     view::tags::{QUEUES_TAG, has_members, members},
 };
 
@@ -55,8 +54,6 @@ pub(super) struct Attempts {
     deadline: Instant,
     /// Whether an attempt without an answer may have taken effect, or still may.
     pub(super) may_have_run: bool,
-    /// Whether the request was refused because the leader cannot decode it.
-    pub(super) is_leader_too_old: bool,
     /// Why each node has not handled the request.
     reasons: BTreeMap<NodeId, String>,
 }
@@ -69,7 +66,7 @@ impl Attempts {
 
     /// Begins a request that gives up after the first round that ends at `deadline` or later.
     pub(super) fn until(deadline: Instant) -> Self {
-        Self { deadline, may_have_run: false, is_leader_too_old: false, reasons: BTreeMap::new() }
+        Self { deadline, may_have_run: false, reasons: BTreeMap::new() }
     }
 
     /// Returns the error for a request that gives up. If an earlier attempt may have run, the error must not say that
@@ -139,18 +136,6 @@ impl LeaderSearch {
                     // This stands in for a redirect from the silent node. The reason of a redirect is never shown.
                     Ok(Answer::NotLeader { leader: Some(successor), reason: String::new() })
                 }
-            };
-
-            // A node of an older release may not know the request. That case is rare, so its future is boxed.
-            let is_unknown = match answer {
-                Err(CallError::WrongRequest) => true,
-                Err(CallError::NoServer { .. }) => matches!(**request, Request::Room(_)),
-                _ => false,
-            };
-            let answer = if is_unknown {
-                Box::pin(self.ask_older(at, request, attempts)).await
-            } else {
-                answer
             };
 
             let reason = match answer {
@@ -241,54 +226,11 @@ impl LeaderSearch {
 
     /// Asks a node again and again until it answers as the leader, which it does only with a majority.
     async fn probe(&self, at: NodeId, interval: Duration) -> NodeId {
-        while !matches!(self.ask_if_leader(at).await, Ok(Answer::Generation(_))) {
+        let probe = Arc::new(Request::Query(Query::Probe));
+        while !matches!(self.send(at, probe.clone(), SILENCE_TIMEOUT).await, Ok(Answer::Leads)) {
             sleep(interval).await;
         }
         at
-    }
-
-    /// Returns the answer for a node that cannot decode a request: a refusal if it leads, and else where to ask.
-    async fn ask_older(
-        &self,
-        at: NodeId,
-        request: &Request,
-        attempts: &mut Attempts,
-    ) -> Result<Answer, CallError> {
-        match self.ask_if_leader(at).await? {
-            Answer::Generation(_) => {
-                attempts.is_leader_too_old = true;
-
-                let leader = match self.node.view().borrow().nodes.get(&at) {
-                    Some(entry) => entry.addr.to_string(),
-                    None => format!("node {at}"),
-                };
-                if let Some(feature) = request.selection().and_then(|it| it.feature_of_0_8()) {
-                    return Ok(Answer::Refused(format!(
-                        "{feature} needs dchan 0.8 or later on the leader: upgrade {leader}"
-                    )));
-                }
-                if let Some(feature) = request.feature_of_0_7() {
-                    return Ok(Answer::Refused(format!(
-                        "{feature} needs dchan 0.7 or later on the leader: upgrade {leader}"
-                    )));
-                }
-
-                // A query needs no format, but release 0.4 lacks some queries.
-                let format = request.format().max(Format::Two);
-                Ok(Answer::Refused(needs_upgrade(format, &leader)))
-            }
-            Answer::NotLeader { leader, reason } => Ok(Answer::NotLeader {
-                leader,
-                reason: format!("its dchan is too old for this request, and {reason}"),
-            }),
-            answer => Ok(answer),
-        }
-    }
-
-    /// Sends a query that each release with replicated queues knows. Only a leader answers it with [`Answer::Generation`].
-    async fn ask_if_leader(&self, at: NodeId) -> Result<Answer, CallError> {
-        let request = Request::Query(Query::Generation);
-        self.send(at, Arc::new(request), SILENCE_TIMEOUT).await
     }
 
     /// Sends a request once. For another node it is encoded, so only this one needs a copy.
@@ -323,7 +265,8 @@ impl LeaderSearch {
             (CallError::NoServer { .. }, None) => Ok("it is not in the view".into()),
             (CallError::NoServer { .. }, Some(entry)) if !entry.tags.contains_key(QUEUES_TAG) => {
                 let reason = format!(
-                    "the founder {} has no data directory, or its program has no queues or is of dchan 0.2 or earlier",
+                    "the founder {} has no data directory, or its program has no queues: start it with a data directory \
+                     (`dchan node --data DIR`, or `Builder::data_dir`)",
                     entry.addr
                 );
 
@@ -334,9 +277,7 @@ impl LeaderSearch {
                     Err(ClientError::Unable(reason))
                 }
             }
-            (CallError::NoServer { .. }, Some(_)) => {
-                Ok("it is starting, or runs dchan 0.3 or earlier".into())
-            }
+            (CallError::NoServer { .. }, Some(_)) => Ok("it is starting or stopping".into()),
             (error, _) => {
                 // The node is down or out of reach, so all requests avoid it for a while.
                 let mut failures = self.failures.lock();

@@ -4,8 +4,7 @@
 //! so it goes straight to `leader_search`, which repeats any request until a leader has answered.
 //!
 //! A *bundle* is the commands that the session sends in one request. A job above `PART_LEN` is *large*: its first
-//! *parts* are uploaded before its push. A *format* is a version of the log. The first command that needs a later one
-//! switches all queues to it for good, and is refused while any founder is too old for it.
+//! *parts* are uploaded before its push.
 
 mod batches;
 mod deletion;
@@ -54,7 +53,6 @@ use crate::{
     },
     push::Push,
     state::{MAX_QUEUES, MAX_SCHEDULES, MAX_SUBSCRIPTIONS},
-    targets,
 };
 
 /// The number of parts of large jobs that a node has in flight.
@@ -152,7 +150,7 @@ impl Client {
 
     // ---- commands ----
 
-    /// Makes a name a replicated queue unless it is one, and changes the settings that are set.
+    /// Creates a queue unless it exists, and changes the settings that are set.
     pub async fn open(&self, queue: &Namespace, settings: Settings) -> Result<(), ClientError> {
         self.submit(queue, Action::Open(settings)).await.map(drop)
     }
@@ -165,11 +163,7 @@ impl Client {
         clears: bool,
         group_rate: Option<Rate>,
     ) -> Result<(), ClientError> {
-        let action = match group_rate {
-            Some(rate) => Action::LimitWithGroupRate(limits, clears, rate),
-            None => Action::Limit(limits, clears),
-        };
-        self.submit(queue, action).await.map(drop)
+        self.submit(queue, Action::Limit { limits, group_rate, clears }).await.map(drop)
     }
 
     /// Sets or removes the number of unfinished jobs at which a queue refuses pushes.
@@ -178,19 +172,6 @@ impl Client {
         queue: &Namespace,
         bound: Option<u64>,
     ) -> Result<(), ClientError> {
-        // Any `SetBound` moves the queues to format 3, which older founders cannot read. So it is not sent to remove a
-        // bound that is not there.
-        if bound.is_none() {
-            let status = if self.is_in_use().await? {
-                self.status(queue).await?
-            } else {
-                None
-            };
-            if status.is_none_or(|status| status.at_most.is_none()) {
-                return Ok(());
-            }
-        }
-
         self.submit(queue, Action::SetBound(bound)).await.map(drop)
     }
 
@@ -329,7 +310,7 @@ impl Client {
     /// Logs a warning about how a queue is used, unless there have been many like it.
     pub fn warn(&self, queue: &Namespace, warning: &'static str) {
         if let Some(held) = self.log.pass(warning) {
-            warn!(target: targets::REPLICATED, %queue, suppressed = held.lines(), "{warning}");
+            warn!(%queue, suppressed = held.lines(), "{warning}");
         }
     }
 
@@ -343,22 +324,11 @@ impl Client {
 
     /// Makes a delayed job ready, with the attempts and the expiry that it has. Returns whether there was such a job.
     pub async fn run_now(&self, queue: &Namespace, id: JobId) -> Result<bool, ClientError> {
-        let found = self.find(Some(queue.clone()), id).await?.pop();
-        let Some(view) = found.and_then(|found| found.view) else {
-            return Ok(false);
-        };
-        let job = view.job;
-        if job.state != JobState::Delayed {
+        // A cluster that has never had a queue has no leader to ask.
+        if !self.is_in_use().await? {
             return Ok(false);
         }
-
-        // A retry does the same for a job that has nothing to reset, and needs no later format.
-        let action = match (job.attempts, job.expires_in) {
-            (0, None) => Action::Change(QueueChange::Retry(Some(id)), None),
-            _ => Action::RunNow(id),
-        };
-        let changed = self.repeat_change(queue, &|_| action.clone()).await?;
-        Ok(changed.is_some_and(|jobs| jobs > 0))
+        self.change_one(queue, Action::RunNow(id)).await
     }
 
     /// Adds or replaces a schedule.
@@ -370,7 +340,7 @@ impl Client {
     ) -> Result<(), ClientError> {
         recurring.timing.check().map_err(ClientError::Refused)?;
         for warning in recurring.timing.warnings() {
-            warn!(target: targets::REPLICATED, %queue, schedule = &*name, "{warning}");
+            warn!(%queue, schedule = &*name, "{warning}");
         }
 
         match self.submit(queue, Action::Schedule(name, Box::new(recurring))).await? {
@@ -410,7 +380,7 @@ impl Client {
         }
     }
 
-    /// Submits the change of a schedule or a subscription, and returns whether the queue has that.
+    /// Submits the change of one job, schedule or subscription, and returns whether the queue has that.
     async fn change_one(&self, queue: &Namespace, action: Action) -> Result<bool, ClientError> {
         match self.submit(queue, action).await? {
             Outcome::Changed { jobs, .. } => Ok(jobs > 0),
@@ -574,14 +544,6 @@ impl Client {
             }
         }
         Ok(all)
-    }
-
-    /// Returns a number that changes whenever a queue is created or deleted.
-    pub async fn generation(&self) -> Result<u64, ClientError> {
-        match self.query(Query::Generation).await? {
-            Answer::Generation(generation) => Ok(generation),
-            _ => Err(ClientError::unexpected()),
-        }
     }
 
     /// Returns `None` if there is no such replicated queue.
@@ -764,21 +726,6 @@ impl Client {
             self.search.ask(&Arc::new(request), &mut attempts).await
         })
     }
-
-    /// Like [`ask`](Self::ask), but returns `None` if the leader runs a release that does not know the request.
-    pub(crate) fn ask_if_known(
-        &self,
-        request: Request,
-    ) -> Erased<'_, Result<Option<Answer>, ClientError>> {
-        Erased::new(async move {
-            let mut attempts = Attempts::since(Instant::now());
-            match self.search.ask(&Arc::new(request), &mut attempts).await {
-                Ok(answer) => Ok(Some(answer)),
-                Err(_) if attempts.is_leader_too_old => Ok(None),
-                Err(error) => Err(error),
-            }
-        })
-    }
 }
 
 fn decode_content(content: &Bytes) -> Result<(Headers, StoredMessage), ClientError> {
@@ -797,7 +744,7 @@ fn check_limits(outcome: Outcome) -> Result<Outcome, ClientError> {
         ))),
         Outcome::UnknownTiming => Err(ClientError::Refused(
             "the leader of the founders cannot follow this cron expression or time zone: its program lacks the \
-             feature `cron` of dchan, or is older"
+             feature `cron` of dchan, or has older time zones"
                 .into(),
         )),
         Outcome::TooManyQueues => Err(ClientError::Refused(format!(

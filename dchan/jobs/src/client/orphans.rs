@@ -21,15 +21,10 @@ use super::{
     ClientError,
     leader_search::{Attempts, LeaderSearch},
 };
-use crate::{
-    protocol::{Answer, MAX_ENDS, Query, Request, Void},
-    targets,
-};
+use crate::protocol::{Answer, MAX_ENDS, Query, Request, Void};
 
 /// How often a process that has jobs looks for orphans.
 const PERIOD: Duration = Duration::from_secs(1);
-/// The pause after a leader has not understood the question.
-const OLD_LEADER_PAUSE: Duration = Duration::from_secs(60);
 
 /// Runs until the node closes.
 pub(super) async fn run(node: Node, search: Arc<LeaderSearch>) {
@@ -50,12 +45,7 @@ async fn watch(host: QueueHost<'_>, search: &LeaderSearch) {
         while let Some(orphans) = next_orphans(host).await {
             for chunk in orphans.chunks(MAX_ENDS) {
                 if let Err(error) = stop_void(host, search, chunk, &log).await {
-                    debug!(target: targets::REPLICATED, %error, "it is unknown whether jobs have gone to other workers");
-
-                    // A leader of release 0.4 does not know the question, and will refuse it again.
-                    if matches!(error, ClientError::Refused(_)) {
-                        sleep(OLD_LEADER_PAUSE).await;
-                    }
+                    debug!(%error, "it is unknown whether jobs have gone to other workers");
                     break;
                 }
             }
@@ -116,7 +106,7 @@ async fn stop_void(
             Void::Superseded => "another worker has it",
         };
         if let Some(held) = log.pass(reason) {
-            warn!(target: targets::REPLICATED, queue = %job.queue, job = %job.id, suppressed = held.lines(), "a job that this worker has kept while it was out of reach is stopped: {reason}");
+            warn!(queue = %job.queue, job = %job.id, suppressed = held.lines(), "a job that this worker has kept while it was out of reach is stopped: {reason}");
         }
     }
 

@@ -119,12 +119,6 @@ impl<'a> Scan<'a> {
         &self.progress
     }
 
-    /// Returns `false` if the leader runs a release without selections, or without one of these conditions.
-    pub async fn is_supported(&self) -> Result<bool, ClientError> {
-        let answer = self.client.ask_if_known(self.request(Purpose::Count, 0)).await?;
-        Ok(answer.is_some())
-    }
-
     /// Adds the next matches to the [progress](Self::progress).
     pub async fn count_next(&mut self) -> Result<(), ClientError> {
         self.next_page(Purpose::Count, usize::MAX).await.map(drop)

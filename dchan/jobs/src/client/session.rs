@@ -32,7 +32,7 @@ use super::{
     window::Window,
 };
 use crate::{
-    entry::{BundleId, Format, Outcome},
+    entry::{BundleId, Outcome},
     protocol::{
         Action, Answer, Attempt, Cause, Command, MAX_BUNDLE_COMMANDS, MAX_BUNDLE_WEIGHT, Refusal,
         Request, STOPPING, STOPPING_TIMEOUT,
@@ -75,13 +75,6 @@ struct Waiting {
     commands: VecDeque<(Command, Caller)>,
     /// This is `None` while the sending task runs, which has the window for that time.
     window: Option<Window<Vec<Caller>>>,
-    /// The format (version of the log) that the queues are known to have. Commands that need a later one get bundles of
-    /// their own, because a bundle is refused as a whole while any founder is too old for that format.
-    format: Format,
-    /// Whether the leader that has answered last takes bundles that are sent ahead.
-    takes_ahead: bool,
-    /// Whether that leader is known to take `until_begun`. Until then, such pushes get bundles of their own too.
-    takes_until_begun: bool,
     /// The number of commands that fill a bundle.
     bundle_len: usize,
     /// The commands that wait for room.
@@ -99,9 +92,8 @@ struct Bundle {
     callers: Vec<Caller>,
     /// When the newest of the commands was submitted.
     newest: Instant,
-    /// Whether it can be in flight together with others. That holds for pushes in a format that the queues have, because
-    /// the leader neither defers those nor refuses them for an old founder. It does not if they can wait for room, or have
-    /// `until_begun`.
+    /// Whether it can be in flight together with others. That holds for pushes, because the leader never defers those,
+    /// unless they can wait for room.
     can_overlap: bool,
 }
 
@@ -181,11 +173,7 @@ impl Waiting {
 
             // The first command is taken whatever it weighs, so that it cannot block those behind it.
             weight += command.weight();
-            if let Some(first) = commands.first()
-                && (weight > MAX_BUNDLE_WEIGHT
-                    || (has_list && !only_adds)
-                    || self.may_be_refused_apart(first, &command))
-            {
+            if !commands.is_empty() && (weight > MAX_BUNDLE_WEIGHT || (has_list && !only_adds)) {
                 self.commands.push_front((command, caller));
                 break;
             }
@@ -196,13 +184,13 @@ impl Waiting {
             callers.push(caller);
         }
 
-        let can_overlap = commands.iter().all(|command| self.can_overlap(command));
+        let can_overlap = commands.iter().all(can_overlap);
         Some(Bundle { commands, callers, newest: newest?, can_overlap })
     }
 
     /// Takes the next bundle if it can be sent ahead, and no further command could join it.
     fn take_full_bundle(&mut self) -> Option<Bundle> {
-        if !self.takes_ahead || !self.can_fill_bundle() {
+        if !self.can_fill_bundle() {
             return None;
         }
 
@@ -227,25 +215,6 @@ impl Waiting {
         for command in commands.rev() {
             self.commands.push_front(command);
         }
-    }
-
-    fn can_overlap(&self, command: &Command) -> bool {
-        matches!(command.action, Action::Push { .. })
-            && command.action.format() <= self.format
-            && command.attempt.is_none()
-            && !command.action.is_until_begun()
-    }
-
-    /// Returns whether an old founder may refuse a bundle for only one of two commands.
-    fn may_be_refused_apart(&self, one: &Command, other: &Command) -> bool {
-        let differ_in_option = one.action.is_until_begun() != other.action.is_until_begun();
-        self.format_for(one) != self.format_for(other)
-            || (differ_in_option && !self.takes_until_begun)
-    }
-
-    /// Returns the format that the queues have at least, once this command is applied.
-    fn format_for(&self, command: &Command) -> Format {
-        command.action.format().max(self.format)
     }
 
     /// Fails all commands that wait for a bundle or for room, if the node has stopped. None of them has taken effect.
@@ -275,9 +244,6 @@ impl Session {
         let waiting = Waiting {
             commands: VecDeque::new(),
             window: Some(Window::default()),
-            format: Format::One,
-            takes_ahead: false,
-            takes_until_begun: false,
             bundle_len: MAX_BUNDLE_COMMANDS,
             lines: Lines::default(),
             last_patient: 0,
@@ -307,33 +273,11 @@ impl Session {
         id: &mut BundleId,
         commands: Vec<Command>,
     ) -> Result<Vec<Result<Outcome, ClientError>>, ClientError> {
-        self.attempt_apart(id, commands, &mut Attempts::since(Instant::now())).await
-    }
-
-    /// Like [`send_apart`](Self::send_apart), for one command. Returns `None` if the leader is too old to decode it.
-    pub(super) async fn send_if_known(
-        &self,
-        id: &mut BundleId,
-        command: Command,
-    ) -> Result<Option<Outcome>, ClientError> {
-        let mut attempts = Attempts::since(Instant::now());
-        match self.attempt_apart(id, vec![command], &mut attempts).await {
-            Ok(mut results) => results.pop().ok_or_else(ClientError::unexpected)?.map(Some),
-            Err(_) if attempts.is_leader_too_old => Ok(None),
-            Err(error) => Err(error),
-        }
-    }
-
-    async fn attempt_apart(
-        &self,
-        id: &mut BundleId,
-        commands: Vec<Command>,
-        attempts: &mut Attempts,
-    ) -> Result<Vec<Result<Outcome, ClientError>>, ClientError> {
         id.sequence += 1;
-        let mut request = Arc::new(Request::bundle(*id, commands));
+        let mut request = Arc::new(Request::Bundle(*id, commands));
 
-        let sent = self.send(id, &mut request, attempts).await;
+        let mut attempts = Attempts::since(Instant::now());
+        let sent = self.send(id, &mut request, &mut attempts).await;
         let results = sent.map_err(|error| attempts.final_error(error))?;
         Ok(results.into_iter().map(|result| result.map_err(Refused::into_error)).collect())
     }
@@ -422,7 +366,6 @@ impl Session {
                 Err(error) => {
                     // The bundles behind this one can have run only if it has, so its error is true of them too.
                     flights = FuturesOrdered::new();
-                    self.waiting.lock().takes_until_begun = false;
                     let error = flight.attempts.final_error(error);
                     for caller in callers.into_iter().chain(window.give_up().flatten()) {
                         caller.answer(Err(error.clone()));
@@ -558,17 +501,9 @@ impl Session {
         let count = request.commands().len();
         loop {
             match self.search.ask(request, attempts).await? {
-                Answer::Applied { outcomes, seen, full, refusals, takes_ahead }
-                    if outcomes.len() == count =>
-                {
+                Answer::Applied { outcomes, seen, refusals } if outcomes.len() == count => {
                     id.seen = seen;
-
-                    // The leader has accepted the bundle, so the queues have the format that it needs.
-                    let mut waiting = self.waiting.lock();
-                    waiting.format = waiting.format.max(request.format());
-                    waiting.takes_ahead = takes_ahead;
-                    waiting.takes_until_begun |= matches!(**request, Request::BundleUntilBegun(..));
-                    return Ok(into_results(outcomes, full, refusals));
+                    return Ok(into_results(outcomes, refusals));
                 }
                 Answer::Full(reason) => return Err(ClientError::Full(reason)),
                 Answer::OutOfTurn => {
@@ -581,9 +516,6 @@ impl Session {
                     // attempt can have run, it is none, and the leader's `seen` lets them accept it as a new one.
                     match Arc::make_mut(request) {
                         Request::Bundle(sent_id, _)
-                        | Request::Bundle2(sent_id, _)
-                        | Request::Bundle3(sent_id, _)
-                        | Request::BundleUntilBegun(sent_id, _)
                             if seen != sent_id.seen && !attempts.may_have_run =>
                         {
                             *sent_id = *id;
@@ -609,7 +541,7 @@ impl Flight {
         let earlier = window.ids();
         let id = window.add(callers, can_overlap);
         let request = if earlier.is_empty() {
-            Request::bundle(id, commands)
+            Request::Bundle(id, commands)
         } else {
             Request::BundleAhead(id, commands, earlier)
         };
@@ -644,7 +576,7 @@ impl Flight {
                         command.action = Action::Release(Vec::new(), 0);
                     }
                 }
-                Request::bundle(id, commands)
+                Request::Bundle(id, commands)
             }
             request => request,
         };
@@ -664,37 +596,28 @@ impl Refused {
     fn into_error(self) -> ClientError {
         match self.cause {
             Cause::Bound => ClientError::AtBound(self.reason),
-            Cause::Restore | Cause::CancelledJob | Cause::Founders | Cause::Unknown => {
+            Cause::Restore | Cause::CancelledJob | Cause::Founders => {
                 ClientError::Full(self.reason)
             }
         }
     }
 }
 
-/// Turns the outcomes that are refusals into errors. A leader of release 0.5 or before gives only the one reason `full`.
-fn into_results(
-    outcomes: Vec<Outcome>,
-    full: Option<String>,
-    refusals: Vec<Refusal>,
-) -> Vec<Result<Outcome, Refused>> {
-    let full = full.as_deref().unwrap_or("the disks of the founders were too full");
-    let mut results = Vec::with_capacity(outcomes.len());
-    for outcome in outcomes {
-        results.push(match outcome {
-            Outcome::Full => Err(Refused { cause: Cause::Unknown, reason: full.into() }),
-            outcome => Ok(outcome),
-        });
-    }
+/// Returns whether a command can be in flight together with other bundles.
+fn can_overlap(command: &Command) -> bool {
+    matches!(command.action, Action::Push { .. }) && command.attempt.is_none()
+}
 
-    // A later leader also gives the cause and the reason for each refused command.
+/// Replaces the outcomes of the refused commands with their causes and reasons.
+fn into_results(outcomes: Vec<Outcome>, refusals: Vec<Refusal>) -> Vec<Result<Outcome, Refused>> {
+    let mut results: Vec<_> = outcomes.into_iter().map(Ok).collect();
     for Refusal { commands: positions, reason, cause, .. } in refusals {
-        let refusal = Refused { cause, reason };
+        let refused = Refused { cause, reason };
         for position in positions {
-            if let Some(Err(error)) = results.get_mut(position) {
-                *error = refusal.clone();
+            if let Some(result) = results.get_mut(position) {
+                *result = Err(refused.clone());
             }
         }
     }
-
     results
 }

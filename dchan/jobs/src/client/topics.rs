@@ -15,7 +15,6 @@ use crate::{
     protocol::{Action, Answer, Query},
     push::Push,
     state::MAX_SUBSCRIPTIONS,
-    targets,
 };
 
 const NO_SUBSCRIBER: &str = "an event has reached no queue, because none subscribes to its topic";
@@ -95,7 +94,7 @@ impl Client {
             if published.queues() + published.missed() == 0
                 && let Some(held) = self.log.pass(NO_SUBSCRIBER)
             {
-                warn!(target: targets::REPLICATED, %topic, suppressed = held.lines(), "{NO_SUBSCRIBER}");
+                warn!(%topic, suppressed = held.lines(), "{NO_SUBSCRIBER}");
             }
             Ok(published)
         })

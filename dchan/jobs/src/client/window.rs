@@ -32,7 +32,10 @@ impl<T> Window<T> {
     }
 
     pub(super) fn has_room_ahead(&self) -> bool {
-        self.is_open && self.in_flight.len() < MAX_BUNDLES_IN_FLIGHT
+        // Before the first answer, the founders may not recognise the oldest bundle as new. All behind it would then come
+        // out of turn.
+        let has_answer = self.seen > 0;
+        has_answer && self.is_open && self.in_flight.len() < MAX_BUNDLES_IN_FLIGHT
     }
 
     /// Adds a bundle, and returns its id.

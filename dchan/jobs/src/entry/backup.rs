@@ -36,7 +36,7 @@ pub(crate) struct Head {
     pub(crate) last_token: i64,
 }
 
-/// What version 2 adds, in a frame after the head. A backup that needs none of this is written in version 1.
+/// What version 2 adds, in a frame after the head.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Additions {
     pub(crate) bounds: Vec<(Namespace, u64)>,
@@ -211,5 +211,5 @@ pub(crate) fn format_of(records: &[Record]) -> Format {
 
 pub(crate) fn encode(value: &impl Serialize) -> Bytes {
     // Encoding into memory cannot fail.
-    postcard::to_stdvec(value).unwrap_or_default().into()
+    postcard::to_vec(value).unwrap_or_default().into()
 }

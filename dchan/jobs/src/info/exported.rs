@@ -6,6 +6,10 @@ use dchan_core::{Headers, JobId, StoredMessage};
 
 use crate::{JobState, Priority, QueueJob, options::retry::Retries};
 
+/// The reason of a job that an export shows as failed, because its last attempt was running.
+pub(crate) const CUT_SHORT: &str =
+    "its last attempt was handed out when the job was exported, and may have succeeded";
+
 /// A job with all that a queue knows of it. The fields are those of [`QueueJob`].
 #[derive(Clone, Debug)]
 #[expect(missing_docs, reason = "`QueueJob` explains the fields")]

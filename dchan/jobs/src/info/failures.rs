@@ -5,11 +5,8 @@
 use std::{cmp::Reverse, sync::Arc};
 
 use dchan_core::internal::{environment, retry::Cause};
-use dchan_report::internal::{
-    QueueReport, ReasonCounter, ReasonGroup, group_reasons, reason_matches,
-};
+use dchan_report::internal::{QueueReport, ReasonCounter, ReasonGroup, group_reasons};
 use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use crate::{QueueJob, base::hash::hash_u64};
@@ -60,7 +57,7 @@ struct Count {
 /// A job that has failed for good. If it is retried and fails again, that is another failure.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Failure {
-    /// When it has failed: the Raft time, or a sequence number in a local queue.
+    /// The Raft time at which it has failed.
     pub at: u64,
     /// The job's number.
     pub number: u64,
@@ -78,26 +75,6 @@ pub struct FailureVersion {
     pub failures: u64,
     /// The last failed job in push order, if `failures` misses the jobs that are imported as failed.
     pub last: Option<u64>,
-}
-
-/// A retry or a discard of the jobs that a report has counted for a reason.
-#[derive(Clone, Serialize, Deserialize)]
-pub struct ReasonChange {
-    /// Whether the jobs are discarded. Otherwise they are retried.
-    pub discards: bool,
-    /// The reason, in which `<*>` stands for any variable.
-    pub reason: String,
-    /// The jobs that have failed after this [moment](Failure::at) are spared.
-    pub until: u64,
-    /// The maximum number of jobs to change.
-    pub most: usize,
-}
-
-impl ReasonChange {
-    /// Returns whether the change is meant for a job that has failed at this moment, and for this reason.
-    pub fn covers(&self, at: u64, reason: &str) -> bool {
-        at <= self.until && reason_matches(&self.reason, reason)
-    }
 }
 
 impl ReasonCache {

@@ -86,7 +86,6 @@ impl FileFilter {
             Condition::Id(_)
             | Condition::Group(_)
             | Condition::Reason(_)
-            | Condition::ReasonPattern(_)
             | Condition::Resembles(..) => {
                 let reason = job.reason.as_deref().unwrap_or_default();
                 condition.admits_names(job.id, job.group.as_deref(), reason)

@@ -15,7 +15,6 @@ pub const MAX_COUNTED: usize = 10_000;
 
 /// Asks for one page of the jobs in a state.
 #[derive(Clone, Serialize, Deserialize)]
-#[serde(rename = "Selection")]
 pub struct Listing {
     /// The queue whose jobs are listed.
     pub queue: Namespace,
@@ -51,8 +50,7 @@ pub struct JobView {
     pub failed_ago: Option<Duration>,
     /// The start of the content. It is set only in a list, and only if the content was quick to read.
     pub excerpt: Option<String>,
-    /// The stamp under which its worker knows a running job. Release 0.6 does not tell it.
-    #[serde(default)]
+    /// The stamp under which its worker knows a running job.
     pub stamp: Option<u64>,
 }
 

@@ -13,7 +13,10 @@ pub(crate) mod status;
 pub(crate) mod text_search;
 pub(crate) mod topic;
 
-use std::time::{Duration, SystemTime};
+use std::{
+    ops::RangeInclusive,
+    time::{Duration, SystemTime},
+};
 
 use dchan_core::{JobCounts, JobId, Namespace};
 use serde::{Deserialize, Serialize};
@@ -22,7 +25,7 @@ use crate::{Priority, options::retry::Retries};
 
 /// Whether a push added its job or was deduplicated.
 ///
-/// Awaiting a [`ReplicatedPush`](crate::ReplicatedPush) returns it. For a local queue, call `Push::with_outcome`.
+/// Awaiting a [`ReplicatedPush`](crate::ReplicatedPush) returns it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PushOutcome {
     /// The job was added to the queue with this id.
@@ -92,23 +95,17 @@ pub struct QueueJob {
     #[doc(hidden)]
     pub number: u64,
     /// The [priority](crate::ReplicatedPush::priority) of the job.
-    #[serde(default)]
     pub priority: Priority,
     /// The [group](crate::ReplicatedPush::group) of the job.
-    #[serde(default)]
     pub group: Option<String>,
     /// The time until the job [expires](crate::ReplicatedPush::expires_after).
-    #[serde(default)]
     pub expires_in: Option<Duration>,
     /// The [topic](crate::Topic) of the event that the job stems from.
-    #[serde(default)]
     pub topic: Option<String>,
     /// The [batch](crate::ReplicatedPush::batch) of which the job is a member.
-    #[serde(default)]
     pub batch: Option<JobId>,
     /// The batch for whose end the job [is waiting](crate::ReplicatedPush::after_batch). It is delayed until then, and
     /// [`due_in`](Self::due_in) is zero.
-    #[serde(default)]
     pub after_batch: Option<JobId>,
 }
 
@@ -144,11 +141,10 @@ pub struct JobPage {
     /// Exceeds the numbers of all jobs that the queue has.
     pub end: u64,
     /// The retry options of the jobs that have any, by their numbers.
-    #[serde(default)]
     pub retries: Vec<(u64, Retries)>,
 }
 
-/// The status of a queue on one node.
+/// The status of a queue, as listed by `Node::queues`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct QueueStatus {
@@ -158,50 +154,26 @@ pub struct QueueStatus {
     pub jobs: JobCounts,
     /// Whether the queue is paused, so that workers get no jobs.
     pub is_paused: bool,
-    /// The maximum number of attempts for each job. `None` if the node runs release 0.3, or if the
-    /// queue is not open.
-    #[serde(default)]
-    pub attempts: Option<u32>,
-    /// The error message, if the queue is damaged or failed to open.
-    #[serde(default)]
-    pub fault: Option<String>,
-    /// Whether the queue failed to open. Its jobs are then neither counted nor delivered. Only
-    /// `try_status` returns such queues.
-    #[serde(default)]
-    pub is_closed: bool,
-    /// Whether the pause is cluster-wide, so that a node that creates the queue later is paused,
-    /// too.
-    #[serde(default)]
-    #[doc(hidden)]
-    pub is_paused_everywhere: bool,
-    /// Whether this is the cluster's [replicated queue](crate::ReplicatedQueue) with this name.
-    #[serde(default)]
-    pub is_replicated: bool,
-    /// The limits of a replicated queue in words, such as `4 at once`. Empty if it has none.
-    #[serde(default)]
+    /// The maximum number of [attempts](crate::OpenJobs::attempts) for each job without a number of its own.
+    pub attempts: u32,
+    /// The [backoff](crate::OpenJobs::retry_after) for each job without one of its own, as `first..=longest`.
+    pub retry_after: RangeInclusive<Duration>,
+    /// The limits of the queue in words, such as `4 at once`. Empty if it has none.
     pub limits: String,
     /// The number of the queue's [schedules](crate::ReplicatedQueue::schedule).
-    #[serde(default)]
     pub schedules: usize,
-    #[serde(default)]
     #[doc(hidden)]
     pub restore: Option<RestoreStatus>,
-    /// The [bound](crate::OpenJobs::at_most) of a replicated queue.
-    #[serde(default)]
+    /// The [bound](crate::OpenJobs::at_most) of the queue.
     pub at_most: Option<u64>,
-    /// The memory that a replicated queue takes on each founder, in bytes. It is 0 if the leader runs 0.5 or earlier.
-    #[serde(default)]
+    /// The memory that the queue takes on each founder, in bytes.
     pub memory: u64,
-    /// The disk space that the jobs of a replicated queue take on each founder, in bytes. It is 0 if the leader runs 0.5 or
-    /// earlier.
-    #[serde(default)]
+    /// The disk space that the jobs of the queue take on each founder, in bytes.
     pub disk: u64,
     /// The number of the queue's [subscriptions](crate::OpenJobs::subscribe).
-    #[serde(default)]
     pub subscriptions: usize,
     /// How many of the running jobs a new leader still seeks. They may be at a worker that has not answered, or may
-    /// never have begun. It is 0 if the leader runs 0.6 or earlier.
-    #[serde(default)]
+    /// never have begun.
     pub sought: usize,
 }
 
@@ -216,33 +188,8 @@ pub struct RestoreStatus {
     pub(crate) is_changed: bool,
 }
 
-impl QueueStatus {
-    /// Returns the status of a queue that is not open yet.
-    #[doc(hidden)]
-    pub fn empty(name: Namespace) -> Self {
-        Self {
-            name,
-            jobs: JobCounts::default(),
-            is_paused: false,
-            attempts: None,
-            fault: None,
-            is_closed: false,
-            is_replicated: false,
-            limits: String::new(),
-            schedules: 0,
-            restore: None,
-            at_most: None,
-            memory: 0,
-            disk: 0,
-            subscriptions: 0,
-            sought: 0,
-            is_paused_everywhere: false,
-        }
-    }
-}
-
-/// An administrative change to a queue, for `Node::change_queue` and
-/// `QueueAt::try_change`.
+/// An administrative change to a queue, for [`ReplicatedQueue::change`](crate::ReplicatedQueue::change) and
+/// `Node::change_queue`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum QueueChange {
@@ -250,8 +197,7 @@ pub enum QueueChange {
     Retry(Option<JobId>),
     /// Removes this job. `None` removes all failed jobs.
     Discard(Option<JobId>),
-    /// Stops the delivery of jobs to workers. Nodes that create a queue with this name later are
-    /// paused, too.
+    /// Stops the delivery of jobs to workers.
     Pause,
     /// Resumes the delivery of jobs after a pause.
     Resume,
@@ -261,7 +207,7 @@ pub enum QueueChange {
     /// Removes the failed jobs that have this reason: the given job, and all that failed before it.
     DiscardReason(String, JobId),
     /// Removes all jobs in this state. `None` removes the jobs in all states. Running jobs are
-    /// never removed. Release 0.3 refuses this change.
+    /// never removed.
     DiscardAll(Option<JobState>),
 }
 

@@ -22,7 +22,7 @@ const MAX_TEXT_LEN: usize = 8192;
 pub struct Selection {
     /// The queue that has the jobs.
     pub queue: Namespace,
-    /// These are variants and not fields, because a leader would ignore a field that it does not know.
+    /// What must hold for each job.
     pub conditions: Vec<Condition>,
 }
 
@@ -33,7 +33,7 @@ pub enum Condition {
     State(JobState),
     /// It is in this group.
     Group(String),
-    /// The reason of its last failure contains this text, which may be pasted as dchan shows it.
+    /// The reason of its last failure contains this text, which may be pasted as dchan shows it, also with `<*>`.
     Reason(String),
     /// Its content, its unique key or one of its headers contains this text.
     Contains(String),
@@ -54,16 +54,12 @@ pub enum Condition {
     },
     /// It is in a state in which this change has an effect.
     Allows(Change),
-
-    // Release 0.7 cannot decode these.
     /// It had been failed for at least this long when the scan began.
     FailedFor(Duration),
     /// It is delayed, and waits for the attempt after a failed one.
     Retrying,
     /// It is delayed until a time that its producer has chosen, or its worker by a snooze.
     Scheduled,
-    /// Like `Reason`, for a text with `<*>`, which release 0.7 would take literally.
-    ReasonPattern(String),
     /// It has this text, apart from case, spaces and punctuation.
     Resembles(Field, String),
 }
@@ -252,7 +248,7 @@ impl Selection {
     /// runs only the jobs that are [retrying](Condition::Retrying).
     pub(crate) fn has_reason(&self) -> bool {
         let mut conditions = self.conditions.iter();
-        conditions.any(|it| matches!(it, Condition::Reason(_) | Condition::ReasonPattern(_)))
+        conditions.any(|it| matches!(it, Condition::Reason(_)))
     }
 
     /// Returns the scheduled jobs that [`Change::RunNow`] leaves alone although all else matches, if it leaves any alone.
@@ -266,19 +262,6 @@ impl Selection {
             .conditions
             .retain(|it| !matches!(it, Condition::Retrying | Condition::Allows(_)));
         Some(spared.and(Condition::Scheduled))
-    }
-
-    /// Names what the selection asks for, if that needs a leader of release 0.8.
-    pub(crate) fn feature_of_0_8(&self) -> Option<&'static str> {
-        self.conditions.iter().find_map(|condition| match condition {
-            Condition::FailedFor(_) => Some("selecting jobs by the time of their failure"),
-            Condition::Retrying | Condition::Scheduled => {
-                Some("telling retries from scheduled jobs")
-            }
-            Condition::ReasonPattern(_) => Some("searching for a reason with `<*>`"),
-            Condition::Resembles(..) => Some("searching for a similar text"),
-            _ => None,
-        })
     }
 
     /// Returns whether it matters if a lent job is waiting or running, which a new leader must first find out.
@@ -301,19 +284,10 @@ impl fmt::Display for Selection {
 }
 
 impl Condition {
-    /// Returns the condition that the reason of a job's last failure contains a text.
-    pub fn reason(text: String) -> Self {
-        if text.contains("<*>") {
-            Self::ReasonPattern(text)
-        } else {
-            Self::Reason(text)
-        }
-    }
-
     fn check(&self) -> Result<(), String> {
         let (name, text) = match self {
             Self::Group(text) => ("the name of the group", text),
-            Self::Reason(text) | Self::ReasonPattern(text) => ("the reason to search for", text),
+            Self::Reason(text) => ("the reason to search for", text),
             Self::Contains(text) | Self::Resembles(_, text) => ("the text to search for", text),
             Self::Id(id) => return id.check(),
             // Jobs can fail with an empty reason, and then have a row of their own.
@@ -348,7 +322,7 @@ impl Condition {
         match self {
             Self::Id(digits) => digits.matches(id),
             Self::Group(name) => group == Some(name.as_str()),
-            Self::Reason(text) | Self::ReasonPattern(text) => reason_has(reason, text),
+            Self::Reason(text) => reason_has(reason, text),
             Self::Resembles(Field::Group, name) => resembles(group.unwrap_or_default(), name),
             Self::Resembles(Field::Reason, text) => resembles(reason, text),
             _ => true,
@@ -361,7 +335,7 @@ impl fmt::Display for Condition {
         match self {
             Self::State(state) => f.write_str(&format!("{state:?}").to_lowercase()),
             Self::Group(name) => write!(f, "in the group {name:?}"),
-            Self::Reason(reason) | Self::ReasonPattern(reason) | Self::Counted { reason, .. } => {
+            Self::Reason(reason) | Self::Counted { reason, .. } => {
                 write!(f, "with the reason {reason:?}")
             }
             // The text is a part of jobs, which the log must not have.

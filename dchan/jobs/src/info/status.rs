@@ -83,13 +83,9 @@ pub struct ScheduleStatus {
     /// Why the schedule does not tick at present.
     pub problem: Option<String>,
     /// For a cron expression, the release of the IANA time zone database that the leader follows, such as `2026f`.
-    /// A leader of dchan 0.4 does not tell.
-    #[serde(default)]
     pub zone_rules: Option<String>,
     /// Whether it is [paused](crate::ReplicatedQueue::pause_schedule), or waits for the end of a restore.
-    #[serde(default)]
     pub is_paused: bool,
     /// What has become of its last job, if that is known.
-    #[serde(default)]
     pub last_status: Option<JobStatus>,
 }

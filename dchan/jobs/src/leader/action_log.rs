@@ -18,9 +18,11 @@ use crate::{
     info::selection::{Change, Condition},
     protocol::{Action, Command},
     state::{Phase, State},
-    targets,
     view::tags::describe_node,
 };
+
+/// The log target, by which operators enable and find these lines.
+const TARGET: &str = "dchan::actions";
 
 /// How long the line of an unfinished change waits for its next command.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -116,7 +118,7 @@ impl Scope {
             Action::Change(change, _) => describe(change)?,
             Action::RetryGroup(name, _) => (done(Change::Retry), of_group(name)),
             Action::CancelGroup(name) => (done(Change::Cancel), of_group(name)),
-            Action::Delete | Action::DeleteWithJobs { .. } => ("queue deleted", None),
+            Action::DeleteWithJobs { .. } => ("queue deleted", None),
             Action::Restored(_) => ("queue restored", None),
             _ => return None,
         };
@@ -215,9 +217,9 @@ impl Line {
             // A program may clear failed jobs every minute, and seldom find any.
             Some(_) if *jobs == 0 => {}
             Some(selection) => {
-                info!(target: targets::ACTIONS, queue, jobs, from = node, "{what}{suffix}: {selection}");
+                info!(target: TARGET, queue, jobs, from = node, "{what}{suffix}: {selection}");
             }
-            None => info!(target: targets::ACTIONS, queue, jobs, from = node, "{what}"),
+            None => info!(target: TARGET, queue, jobs, from = node, "{what}"),
         }
     }
 }

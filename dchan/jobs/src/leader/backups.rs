@@ -15,14 +15,12 @@ use tokio::{
     sync::{mpsc, oneshot},
     time::{Instant, timeout, timeout_at},
 };
-use tracing::warn;
 
 use super::Leader;
 use crate::{
     entry::backup::{Additions, Head, encode},
     protocol::{Answer, BackupRequest},
     state::{LaterTables, Snapshot, raft_time},
-    targets,
     view::budget::Budget,
 };
 
@@ -44,13 +42,11 @@ pub(super) type Backups = Mutex<BTreeMap<u64, mpsc::Sender<Read>>>;
 /// Handles a request like [`Leader::answer`].
 pub(super) async fn answer(leader: &Arc<Leader>, request: BackupRequest) -> Option<Answer> {
     match request {
-        BackupRequest::Begin | BackupRequest::Begin2 => {
+        BackupRequest::Begin => {
             // The snapshot must contain all that was committed before the request.
             leader.term.confirm().await.ok()?;
-            let knows_version_2 = matches!(request, BackupRequest::Begin2);
-            Some(match begin(leader, knows_version_2) {
-                Ok((head, additions)) if knows_version_2 => Answer::BackupBegun2(head, additions),
-                Ok((head, _)) => Answer::BackupBegun(head),
+            Some(match begin(leader) {
+                Ok((head, additions)) => Answer::BackupBegun(head, additions),
                 Err(reason) => Answer::Refused(reason),
             })
         }
@@ -61,7 +57,7 @@ pub(super) async fn answer(leader: &Arc<Leader>, request: BackupRequest) -> Opti
 }
 
 /// Takes a snapshot, and starts the task that serves it.
-fn begin(leader: &Arc<Leader>, knows_version_2: bool) -> Result<(Head, Additions), String> {
+fn begin(leader: &Arc<Leader>) -> Result<(Head, Additions), String> {
     let mut backups = leader.backups.lock();
     backups.retain(|_, task| !task.is_closed());
     if backups.len() >= MAX_BACKUPS {
@@ -70,16 +66,7 @@ fn begin(leader: &Arc<Leader>, knows_version_2: bool) -> Result<(Head, Additions
         ));
     }
 
-    let mut snapshot = take_snapshot(leader)?;
-    if !knows_version_2 && snapshot.additions != Additions::default() {
-        warn!(
-            target: targets::BACKUP,
-            "a program of dchan 0.5 takes a backup, which lacks the bounds of the queues, subscriptions, batches and \
-             their waiting follow-ups: upgrade it"
-        );
-        snapshot.restrict_to_version_1();
-    }
-
+    let snapshot = take_snapshot(leader)?;
     let head = snapshot.head.clone();
     let additions = snapshot.additions.clone();
 

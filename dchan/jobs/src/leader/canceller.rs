@@ -24,7 +24,7 @@ const ROUND_PERIOD: Duration = Duration::from_millis(100);
 /// For this time, only the processes are asked that have a worker for the job's queue in the view. Then all are asked,
 /// because a worker that is closing has left the view, and may have the job.
 const LISTED_TIME: Duration = Duration::from_millis(250);
-/// A job that no process has admitted to after this time is looked for less often. Its worker may run release 0.3.
+/// A job that no process has admitted to after this time is looked for less often. Its worker may be out of reach.
 const EAGER_TIME: Duration = Duration::from_secs(2);
 /// The shortest time between two questions for one job, during [`EAGER_TIME`].
 const EAGER_PAUSE: Duration = Duration::from_millis(50);
@@ -129,12 +129,7 @@ fn begin_round(
 /// Holds a bundle back while a cancelled job has an id that a list in it needs, because the rest of that list would
 /// overtake a push that its client repeats. If that takes too long, the proposer refuses the list.
 pub(super) async fn wait_for_ids(leader: &Leader, request: &Request) {
-    let (Request::Bundle(id, commands)
-    | Request::Bundle2(id, commands)
-    | Request::Bundle3(id, commands)
-    | Request::BundleUntilBegun(id, commands)
-    | Request::BundleAhead(id, commands, _)) = request
-    else {
+    let (Request::Bundle(id, commands) | Request::BundleAhead(id, commands, _)) = request else {
         return;
     };
     if !commands.iter().any(|command| command.is_in_list) {

@@ -19,7 +19,6 @@ use crate::{
     options::timing::Rule,
     protocol::WALL_CLOCK,
     state::{State, raft_time},
-    targets,
 };
 
 /// Two clocks agree if they differ by at most this many milliseconds.
@@ -53,7 +52,7 @@ pub(super) async fn run(leader: &Leader) {
             Comparison::Disagreed => {
                 if let Some(suppressed) = leader.log.pass("clocks") {
                     warn!(
-                        target: targets::LEADER_CLOCKS, suppressed = suppressed.lines(),
+                        suppressed = suppressed.lines(),
                         "no majority of the founders agrees on the time of day, which cron schedules need: set their clocks"
                     );
                 }

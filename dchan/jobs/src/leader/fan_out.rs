@@ -43,7 +43,6 @@ impl FanOut {
             action,
             Action::Subscribe { .. }
                 | Action::Unsubscribe(_)
-                | Action::Delete
                 | Action::DeleteWithJobs { .. }
                 | Action::Restore(..)
         );

@@ -50,7 +50,6 @@ use crate::{
     base::content,
     entry::{JobNumber, Return, millis},
     state::{Job, Options, PacedState, QueueNumber, State, raft_time},
-    targets,
 };
 
 /// The maximum number of jobs that are handed out before the feeder looks at outcomes again.
@@ -147,7 +146,7 @@ pub(super) async fn run(
     let sender = match QueueHost(&leader.node).fenced_lender(name.as_str()) {
         Ok(sender) => Arc::new(sender),
         Err(error) => {
-            return debug!(target: targets::LEADER_FEEDER, queue = %name, %error, "the node stops, and hands out no jobs");
+            return debug!(queue = %name, %error, "the node stops, and hands out no jobs");
         }
     };
     meet_workers(&sender).await;
@@ -191,7 +190,7 @@ pub(super) async fn run(
             _ = recalls.tick(), if !feeder.share.is_empty() => sender.recall(),
             () = sender.outcomes(&mut outcomes) => feeder.settle(&mut outcomes),
             read = feeder.read_ahead.finish() => if let Err(error) = read {
-                return error!(target: targets::LEADER_FEEDER, %error, "cannot read a job of a replicated queue: another founder takes over");
+                return error!(%error, "cannot read a job of a replicated queue: another founder takes over");
             },
             // This waits for a free slot, and reserves it for as long as the value in `slot` lives.
             found = sender.keep_place(), if need == Need::Slot => match found {

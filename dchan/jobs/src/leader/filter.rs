@@ -135,7 +135,6 @@ impl<'a> Filter<'a> {
             Condition::Id(_)
             | Condition::Group(_)
             | Condition::Reason(_)
-            | Condition::ReasonPattern(_)
             | Condition::Resembles(..) => {
                 let group = self.state.jobs().options(number).group.as_deref();
                 condition.admits_names(job.id(), group, reason)

@@ -23,10 +23,9 @@ use tracing::warn;
 
 use super::{Leader, agenda::Agenda, loans::LoanId};
 use crate::{
-    entry::{Entry, JobNumber, Op, Return},
+    entry::{Entry, Format, JobNumber, Op, Return},
     protocol::{Answer, Request},
     state::{Phase, State},
-    targets,
 };
 
 /// How long jobs may take to reach their workers. The worker of a job may also be gone.
@@ -60,7 +59,7 @@ pub(super) async fn prepare(leader: &Leader) {
 
     let wall = u32::try_from(leader.wall_clock.now() / 1000).unwrap_or(u32::MAX);
     let entry = leader.with(|agenda, state| Entry {
-        format: state.format(),
+        format: Format::LATEST,
         wall,
         ops: counted_returns(agenda, state),
     });
@@ -68,7 +67,9 @@ pub(super) async fn prepare(leader: &Leader) {
     let returning = leader.term.commit_out_of_turn(entry.encode());
     let is_committed = matches!(timeout(OUT_OF_TURN_TIMEOUT, returning).await, Ok(Ok(())));
     if !is_committed {
-        warn!(target: targets::LEADER_FEEDER, "the leadership moves before all returns of jobs are committed: last attempts that have not begun may fail");
+        warn!(
+            "the leadership moves before all returns of jobs are committed: last attempts that have not begun may fail"
+        );
     }
 }
 

@@ -11,9 +11,9 @@ use tokio::time::Instant;
 
 use super::Leader;
 use crate::{
-    entry::{Format, Op},
+    entry::Op,
     protocol::{Answer, LeaseAction, LeaseRequest, Request},
-    state::{MAX_SINGLETONS, Singletons, State},
+    state::{MAX_SINGLETONS, Singletons},
 };
 
 /// The time after its last renewal at which a lease is revoked. Its holder has stopped 2 s earlier.
@@ -96,9 +96,8 @@ pub(super) async fn answer(leader: &Arc<Leader>, request: LeaseRequest) -> Optio
             }
         }
         LeaseAction::Renew => false,
-        // A release is committed even if the offer has no lease, as its grant may still be on its way through the log. Only
-        // before format 2 can there be no grant.
-        LeaseAction::Release => leader.raft.read(State::format) >= Format::Two,
+        // A release is committed even if the offer has no lease, as its grant may still be on its way through the log.
+        LeaseAction::Release => true,
     };
     if needs_entry {
         let answer = leader.commit(Request::Lease(request.clone())).await?;

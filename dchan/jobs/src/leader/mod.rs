@@ -77,11 +77,8 @@ mod watches;
 
 use std::{sync::Arc, time::Duration};
 
-use dchan_core::{
-    Addr, CallContext, LogLimit, Node,
-    internal::{FencedOutcome, QueueHost},
-};
-use dchan_raft::internal::{Group, ReplicaState, Term, VersionError};
+use dchan_core::{CallContext, LogLimit, Node, internal::FencedOutcome};
+use dchan_raft::internal::{Group, Term};
 use parking_lot::Mutex;
 use tokio::{
     sync::{Notify, OnceCell, oneshot, watch},
@@ -96,8 +93,7 @@ use self::{
 };
 use crate::{
     base::wall_clock::WallClock,
-    entry::Format,
-    protocol::{Answer, Request, needs_upgrade},
+    protocol::{Answer, Request},
     state::{PacedState, State, raft_time},
     view::budget::Budget,
 };
@@ -228,9 +224,6 @@ impl Leader {
         if !self.term.has_majority() {
             return None;
         }
-        if let Some(refusal) = self.check_format(request.format()).await {
-            return Some(refusal);
-        }
         if let Some(selection) = request.selection()
             && selection.needs_running_jobs_known()
             && let Some(reason) = search::why_waiting_unknown(self, &selection.queue)
@@ -263,55 +256,6 @@ impl Leader {
     async fn wait_until_unable_to_commit(&self) {
         sleep(LEASE_CHECK_PERIOD).await;
         while self.term.has_majority() && self.why_stuck().is_none() {
-            sleep(LEASE_CHECK_PERIOD).await;
-        }
-    }
-
-    /// Returns a refusal unless the queues have this format, or may begin it with their next entry. A format is a
-    /// version of the log. Founders of older releases cannot read a later one, so all are asked before it begins.
-    async fn check_format(&self, format: Format) -> Option<Answer> {
-        if format == Format::One || format <= self.raft.read(State::format) {
-            return None;
-        }
-
-        // A node's other commands wait behind this one, so it does not wait for a founder that is known to be silent.
-        let confirmed = tokio::select! {
-            biased;
-            confirmed = self.raft.confirm_version(format as u32) => confirmed,
-            addr = self.silent_founder() => Err(VersionError::Unknown(format!("{addr} does not answer"))),
-        };
-
-        match confirmed {
-            Ok(()) => None,
-            Err(VersionError::Older(founders)) => {
-                Some(Answer::Refused(needs_upgrade(format, &founders)))
-            }
-            Err(VersionError::Unknown(reasons)) => Some(Answer::NotYet(format!(
-                "all founders must be up when a cluster first uses a feature of dchan {} ({reasons})",
-                format.release()
-            ))),
-        }
-    }
-
-    /// Waits until a founder is silent, and returns its address.
-    async fn silent_founder(&self) -> Addr {
-        loop {
-            let replicas = self.raft.status().borrow().copies.clone();
-            let links = self.node.links().borrow().clone();
-            for replica in replicas.into_iter().filter(|replica| replica.is_founder) {
-                // A connection that is silent shows it first. After its end, the founder's replica is missing.
-                let is_silent = match links.get(&replica.node) {
-                    Some(link) if link.alive => false,
-                    _ if matches!(replica.state, ReplicaState::Missing(_)) => true,
-                    _ => !QueueHost(&self.node).unresponsive_for(replica.node).is_zero(),
-                };
-                if is_silent
-                    && replica.node != self.node.id()
-                    && let Some(addr) = replica.addr
-                {
-                    return addr;
-                }
-            }
             sleep(LEASE_CHECK_PERIOD).await;
         }
     }

@@ -42,9 +42,8 @@ use super::{
 use crate::{
     JobState, QueueChange,
     entry::{
-        BundleId, Cursor, Entry, Event, Holder, JobNumber, Millis, NO_PAYLOAD, NewJob, Op, Outcome,
-        Recurring, RestorePosition, Return, Role, Step, Tick,
-        backup::{self, Record},
+        BundleId, Cursor, Entry, Event, Format, Holder, JobNumber, Millis, NO_PAYLOAD, NewJob, Op,
+        Outcome, Recurring, RestorePosition, Return, Role, Step, Tick, backup::Record,
     },
     info::selection::PageChange,
     options::retry::Retries,
@@ -162,7 +161,7 @@ impl Proposal {
             tick_bytes: 0,
             is_in_run: false,
         };
-        builder.proposal.entry.format = state.format();
+        builder.proposal.entry.format = Format::LATEST;
 
         builder.begin_term();
         builder.revoke_expired_leases();
@@ -386,18 +385,11 @@ impl Builder<'_> {
 
     /// Adds the operation for a request, if it needs one, and returns how to answer the request after the commit.
     fn add_request(&mut self, request: Request) -> Waiter {
-        // The first request that needs a later format switches the queues to it. `Leader::check_format` has allowed that.
-        self.proposal.entry.format = self.proposal.entry.format.max(request.format());
-
         let op = match request {
             Request::BundleAhead(_, _, earlier) if !self.may_follow(&earlier) => {
                 return Waiter::Fixed(Answer::OutOfTurn);
             }
-            Request::Bundle(id, commands)
-            | Request::Bundle2(id, commands)
-            | Request::Bundle3(id, commands)
-            | Request::BundleUntilBegun(id, commands)
-            | Request::BundleAhead(id, commands, _) => {
+            Request::Bundle(id, commands) | Request::BundleAhead(id, commands, _) => {
                 let is_new = self.state.is_new(id);
                 let outline = BundleOutline::new(&commands, is_new);
 
@@ -573,13 +565,11 @@ impl Builder<'_> {
     /// Turns a command into its step. The queue has no number if it does not exist before this entry.
     fn resolve(&mut self, Command { queue: name, action, .. }: Command) -> Step {
         match (action, self.state.number_of(&name)) {
-            (
-                Action::Open(_)
-                | Action::SetBound(_)
-                | Action::Limit(..)
-                | Action::LimitWithGroupRate(..),
-                None,
-            ) if !self.admission.admit_queue() => self.refuse(&name),
+            (Action::Open(_) | Action::SetBound(_) | Action::Limit { .. }, None)
+                if !self.admission.admit_queue() =>
+            {
+                self.refuse(&name)
+            }
             (Action::Open(settings), _) => Step::Open(name, settings),
             (Action::Push { job, content, options, extras, .. }, queue) => {
                 let push = Push::from_action(job, options, extras, self.conditions.wall);
@@ -590,7 +580,6 @@ impl Builder<'_> {
             (Action::Unsubscribe(pattern), _) => Step::Unsubscribe(name, pattern),
             (Action::ForgetBatch(id), _) => Step::ForgetBatch(id),
             (Action::ForgetUnusedBatches, _) => Step::ForgetUnusedBatches,
-            (Action::BeginFormat3, _) => Step::Answer(Outcome::OK),
             (Action::BeginRun, _) => {
                 self.is_in_run = true;
                 Step::BeginRun(name)
@@ -601,12 +590,15 @@ impl Builder<'_> {
                 let running = queue.and_then(|queue| self.suspend_unless_running(queue, id));
                 Step::Cancel { queue: name, id, running }
             }
-            (Action::Limit(limits, clears), queue) => {
+            (Action::Limit { limits, group_rate, clears }, queue) => {
                 // The held jobs were lent under the old limits.
                 if let Some(queue) = queue {
                     self.suspend(queue);
                 }
-                Step::Limit(name, limits, clears)
+                match group_rate {
+                    Some(rate) => Step::LimitWithGroupRate(name, limits, clears, rate),
+                    None => Step::Limit(name, limits, clears),
+                }
             }
             (Action::Schedule(schedule, recurring), _) => self.schedule(name, schedule, recurring),
             (Action::Unschedule(schedule), _) => Step::Unschedule(name, schedule),
@@ -624,23 +616,10 @@ impl Builder<'_> {
             (Action::ResumeRestored, _) => Step::ResumeRestored(name),
             (Action::SetBound(bound), _) => Step::SetBound(name, bound),
             (Action::RunNow(id), _) => Step::RunNow(name, id),
-            (Action::Delete, Some(queue)) if self.agenda.room.expects_pushes(&name, queue) => {
-                Step::Answer(Outcome::HasJobs)
-            }
-            (Action::Delete, queue) => {
-                self.deleted.extend(queue);
-                Step::Delete(name)
-            }
             (Action::Adopt(settings, pause), _) => Step::Adopt(name, settings, pause),
             (Action::Release(jobs, keep), _) => Step::Release(jobs, keep),
             (Action::Change(change, cursor), Some(queue)) => {
                 self.change(name, queue, change, cursor)
-            }
-            (Action::LimitWithGroupRate(limits, clears, rate), queue) => {
-                if let Some(queue) = queue {
-                    self.suspend(queue);
-                }
-                Step::LimitWithGroupRate(name, limits, clears, rate)
             }
             (Action::CancelGroup(group), Some(queue)) => self.cancel_group(name, queue, group),
             // An earlier step of this entry may create the queue.
@@ -887,10 +866,6 @@ impl Builder<'_> {
         let Some(mut records) = dchan_core::decode::<Vec<Record>>(records) else {
             return Step::Answer(Outcome::PartsMissing);
         };
-        // The client begins the format that its backup needs. No member could apply an entry with later records.
-        if backup::format_of(&records) > self.proposal.entry.format {
-            return Step::Answer(Outcome::PartsMissing);
-        }
         if records.iter().any(has_unknown_timing) {
             return Step::Answer(Outcome::UnknownTiming);
         }

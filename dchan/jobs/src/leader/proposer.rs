@@ -28,7 +28,7 @@ use super::{
 };
 use crate::{
     JobStatus,
-    entry::{Millis, Op, Outcome},
+    entry::{Format, Millis, Op, Outcome},
     protocol::{Answer, Cause, Refusal},
     state::{Applied, PacedState, Phase, QueueNumber, State, Verdict, raft_time},
     view::budget::Budget,
@@ -125,7 +125,10 @@ fn decide(leader: &Leader, agenda: &mut Agenda, state: &State, conditions: &Cond
 
     let deadline = next_deadline(agenda, state, conditions);
     let has_skipped = std::mem::take(&mut agenda.has_skipped);
-    let is_due = has_skipped || deadline.is_some_and(|deadline| deadline <= Instant::now());
+    // Applying any entry raises the state to the latest format.
+    let is_outdated = state.format() < Format::LATEST;
+    let is_due =
+        has_skipped || is_outdated || deadline.is_some_and(|deadline| deadline <= Instant::now());
 
     // A line of the log needs no entry, but is a reason to wake up.
     let deadline = deadline.into_iter().chain(agenda.actions.write_overdue()).min();
@@ -347,8 +350,7 @@ fn answer(
                         correct_known_state(agenda, state, queue, outcome);
                     }
 
-                    let full = refusals::summarize(&refusals);
-                    Answer::Applied { outcomes, seen, full, refusals, takes_ahead: true }
+                    Answer::Applied { outcomes, seen, refusals }
                 }
                 Some(Verdict::Forgotten) | None => Answer::Forgotten { seen },
             },

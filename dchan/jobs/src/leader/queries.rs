@@ -17,6 +17,7 @@ use crate::{
     entry::{JobNumber, Millis, Role},
     info::{
         JobPage,
+        exported::CUT_SHORT,
         status::{JobEnd, JobStatus},
     },
     options::retry::Retries,
@@ -28,17 +29,9 @@ use crate::{
 /// The maximum number of queues or jobs in one answer. A job has up to 8 KiB of text.
 const MAX_LISTED: usize = 250;
 
-/// The reason of a job that an export shows as failed, because its last attempt was running.
-const CUT_SHORT: &str =
-    "its last attempt was handed out when the job was exported, and may have succeeded";
-
 /// Why an export is refused during a restore.
 pub(super) const PARTLY_RESTORED: &str =
     "the queue has only a part of its backup: repeat the restore first";
-
-/// The delay of a waiting follow-up in an export: a century. The command leaves such a job out, but that of release 0.5
-/// exports it as a delayed one, which must not run after an import.
-const EXPORTED_FOLLOW_UP_DELAY: Duration = Duration::from_hours(100 * 365 * 24);
 
 /// Answers a query. Returns `None` if this member cannot read its files, or has lost its majority while it held the query.
 pub(super) async fn answer(leader: &Arc<Leader>, query: Query) -> Option<Answer> {
@@ -49,7 +42,7 @@ pub(super) async fn answer(leader: &Arc<Leader>, query: Query) -> Option<Answer>
     let now = raft_time(leader.raft.now());
     let answer = match query {
         Query::Queues { after } => Answer::Queues(queues_after(leader, after.as_ref())),
-        Query::Generation => Answer::Generation(leader.raft.read(State::generation)),
+        Query::Probe => Answer::Leads,
         Query::Queue(name) => {
             let status =
                 leader.with(|agenda, state| queue_status(agenda, state, state.number_of(&name)?));
@@ -103,7 +96,7 @@ pub(super) async fn answer(leader: &Arc<Leader>, query: Query) -> Option<Answer>
         Query::BatchCounts(id) => Answer::BatchCounts(
             leader.raft.read(|state| state.batches().get(id).map(Batch::counts)),
         ),
-        Query::WhyUnfit(node) => Answer::WhyUnfit(why_unfit(leader, node).await),
+        Query::WhyUnfit(node) => Answer::WhyUnfit(why_unfit(leader, node)),
         Query::Copies => {
             let all = leader.raft.status().borrow().copies.clone();
             Answer::Copies(Copies { leader: leader.node.id(), all })
@@ -172,19 +165,7 @@ fn group_counts(leader: &Leader, queue: &Namespace, group: &str) -> JobCounts {
 }
 
 /// Returns why a node could not keep a replica of the queues as they are now.
-async fn why_unfit(leader: &Leader, node: NodeId) -> Option<String> {
-    let format = leader.raft.read(State::format);
-    match leader.raft.is_understood_by(node, format as u32).await {
-        Ok(true) => {}
-        Ok(false) => {
-            return Some(format!(
-                "they use features of dchan {}, so upgrade it first",
-                format.release()
-            ));
-        }
-        Err(error) => return Some(format!("it does not answer their leader ({error})")),
-    }
-
+fn why_unfit(leader: &Leader, node: NodeId) -> Option<String> {
     // A node that announces no limit on its memory is taken to have enough.
     let budget = Budget::of(leader.node.view().borrow().nodes.get(&node)?)?;
     let used = leader.raft.read(State::total_usage).memory;
@@ -294,15 +275,13 @@ pub(super) fn queue_status(
     number: QueueNumber,
 ) -> Option<QueueStatus> {
     let queue = state.queue(number)?;
+    let policy = queue.settings.retry_policy(&Retries::NONE);
     Some(QueueStatus {
         name: queue.name.clone(),
         jobs: agenda.queues.entry(number).or_default().counts(state, number),
         is_paused: queue.is_paused,
-        attempts: Some(queue.settings.retry_policy(&Retries::NONE).attempts),
-        fault: None,
-        is_closed: false,
-        is_paused_everywhere: queue.is_paused,
-        is_replicated: true,
+        attempts: policy.attempts,
+        retry_after: policy.backoff.first..=policy.backoff.longest,
         limits: state.describe_limits(number),
         schedules: state.schedules_of(number).count(),
         restore: state.restore(number),
@@ -324,7 +303,7 @@ pub(crate) fn describe(
 ) -> QueueJob {
     let mut described = describe_as_stored(state, number, job, shown, now);
 
-    // Formats 1 and 2 can fail a job only by ending an attempt, so the state counts one that never began. Only the
+    // The log can fail a job only by ending an attempt, so the state counts one that never began. Only the
     // reason tells of that.
     if job.phase == Phase::Failed
         && job.reason().is_some_and(|reason| reason.starts_with(NO_FURTHER_ATTEMPT))
@@ -404,9 +383,6 @@ pub(crate) fn describe_for_export(
     if shown == JobState::Running && state.is_last_loan(number, job) {
         described.state = JobState::Failed;
         described.reason = Some(CUT_SHORT.into());
-    }
-    if described.after_batch.is_some() {
-        described.due_in = EXPORTED_FOLLOW_UP_DELAY;
     }
     described
 }

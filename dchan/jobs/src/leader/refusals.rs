@@ -1,6 +1,6 @@
 //! Tells a client why commands of its bundle have added no job.
 //!
-//! Each such outcome becomes [`Outcome::Full`], which all releases can decode, and its reason travels beside it.
+//! Each such outcome becomes [`Outcome::Full`], and its reason travels beside it.
 
 use std::{collections::BTreeMap, iter::repeat_n};
 
@@ -15,9 +15,6 @@ use crate::{
 
 const RESTORING: &str = "the queue is being restored from a backup: finish that with `dchan restore FILE`, and then \
     `dchan restore --resume`";
-
-/// The number of reasons that a client of an earlier release gets for one bundle.
-const MAX_SUMMARIZED: usize = 3;
 
 /// What the leader keeps of a bundle until its commit, to explain its outcomes.
 pub(super) struct BundleOutline {
@@ -96,7 +93,7 @@ pub(super) fn explain(
             Outcome::Restoring => Cause::Restore,
             Outcome::AtBound => Cause::Bound,
             Outcome::Full => Cause::Founders,
-            // A refused push that may be a duplicate is committed without its payload, because formats 1 and 2 have no
+            // A refused push that may be a duplicate is committed without its payload, because the log has no
             // step that only looks for a job. If the push is no duplicate, its outcome is `PartsMissing`. In a bundle
             // without parts, that outcome can have no other cause. `reasons` alone would not tell, as the outcomes of a
             // repeated bundle may stem from an earlier leader.
@@ -141,7 +138,7 @@ fn meets_cancelled(state: &State, queue: &Namespace, outcome: &Outcome, is_new: 
             None => !is_new && state.end_of(queue, id, 0) == Some(End::Cancelled),
         },
         Outcome::HasJobs => {
-            // The queue was not deleted. That is a refusal if all the jobs that it still has are cancelled.
+            // The queue was not restored or deleted. That is a refusal if all the jobs that it still has are cancelled.
             let mut left = Phase::ALL
                 .into_iter()
                 .flat_map(|phase| jobs.in_phase(queue, phase, 0))
@@ -150,17 +147,6 @@ fn meets_cancelled(state: &State, queue: &Namespace, outcome: &Outcome, is_new: 
         }
         _ => false,
     }
-}
-
-/// Returns one reason for all refusals, as the clients of release 0.5 and before take it.
-pub(super) fn summarize(refusals: &[Refusal]) -> Option<String> {
-    if refusals.is_empty() {
-        return None;
-    }
-
-    let reasons: Vec<_> =
-        refusals.iter().take(MAX_SUMMARIZED).map(|refusal| &*refusal.reason).collect();
-    Some(reasons.join("; "))
 }
 
 impl Cause {
@@ -193,7 +179,7 @@ impl Cause {
                 )
             }
             // This entry has no reason for the outcome of a repeated bundle, which may stem from an earlier leader.
-            Self::Founders | Self::Unknown => reasons.get(queue).cloned().unwrap_or_else(|| {
+            Self::Founders => reasons.get(queue).cloned().unwrap_or_else(|| {
                 format!("there was no room for jobs of {name:?} in the memory or on the disks of the founders: push again")
             }),
         }
@@ -231,10 +217,5 @@ mod tests {
 
         let large = BundleOutline::new(&[push("a", Some(Upload { id: 1, parts: 1 }))], false);
         assert!(explain(&state, &Reasons::new(), &large, &mut [Outcome::PartsMissing]).is_empty());
-    }
-
-    #[test]
-    fn a_cause_of_a_later_release_is_read() {
-        assert_eq!(serde_json::from_str::<Cause>("\"Subscriber\"").unwrap(), Cause::Unknown);
     }
 }

@@ -28,7 +28,6 @@ use crate::{
     },
     protocol::MAX_SUBSCRIBERS,
     state::{Batch, Phase, QueueNumber, State, raft_time},
-    targets,
 };
 
 /// How often a leader that commits entries checks whether memory or disk space is getting short.
@@ -75,7 +74,7 @@ impl Leader {
                 "the founders are getting short of room"
             };
             if self.shortage_log.pass(line).is_some() {
-                warn!(target: targets::REPLICATED, "{line}: {usage}. {remedy}");
+                warn!("{line}: {usage}. {remedy}");
             }
         }
     }

@@ -38,7 +38,6 @@ use crate::{
     info::listed::Listing,
     protocol::{Action, Query, Request},
     state::{Phase, State},
-    targets,
 };
 
 /// The time between two questions to a process that has not answered yet, or still has jobs.
@@ -99,7 +98,7 @@ pub(super) async fn run(leader: &Leader) {
     rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
 
     if !search.sought.is_empty() {
-        info!(target: targets::LEADER_SEARCH, jobs = search.sought.len(), "asking workers for the jobs of the previous leader");
+        info!(jobs = search.sought.len(), "asking workers for the jobs of the previous leader");
     }
 
     while !search.sought.is_empty() {

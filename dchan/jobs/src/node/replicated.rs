@@ -10,9 +10,7 @@ use dchan_raft::internal::GroupConfig;
 use tokio::{runtime::Handle, sync::watch};
 use tracing::{debug, warn};
 
-use crate::{
-    base::wall_clock::WallClock, client::Client, leader::Leader, node::member::Member, targets,
-};
+use crate::{base::wall_clock::WallClock, client::Client, leader::Leader, node::member::Member};
 
 /// The number of outcomes that a node reports before it exits. The leader has committed older ones long ago.
 const MAX_LAST_OUTCOMES: usize = 8192;
@@ -49,7 +47,7 @@ impl Replicated {
                 self.member.get_or_init(|| member);
             }
             Err(error) => {
-                warn!(target: targets::REPLICATED, %error, "this node cannot keep replicated queues")
+                warn!(%error, "this node cannot keep replicated queues")
             }
         }
     }
@@ -98,7 +96,7 @@ impl Replicated {
             if let Some(task) = stepping_down
                 && let Err(error) = task.await
             {
-                debug!(target: targets::REPLICATED, %error, "the leadership is not handed over");
+                debug!(%error, "the leadership is not handed over");
             }
 
             // A node that still leads reports even without outcomes of its own. The answer follows the commit of all
@@ -107,7 +105,7 @@ impl Replicated {
             if (this.is_elected() || !outcomes.is_empty())
                 && let Err(error) = this.client.report(outcomes).await
             {
-                debug!(target: targets::REPLICATED, %error, "the last outcomes of replicated jobs are not confirmed");
+                debug!(%error, "the last outcomes of replicated jobs are not confirmed");
             }
 
             // Each singleton keeps a receiver until it has released its lease, and each relay until its pass is over.

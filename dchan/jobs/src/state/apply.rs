@@ -51,7 +51,7 @@ pub(super) const MAX_SWEPT: usize = 4096;
 
 /// The number of delays and outcomes that can expire in one entry, so that none holds the state's lock for long.
 const MAX_EXPIRIES: usize = 10_000;
-/// How long the receipt is kept of a push that a keeper has passed on. The pusher has given up its retries by then.
+/// How long the receipt is kept of a push that a node has passed on. The pusher has given up its retries by then.
 const KEEP_PASSED_ON: Millis = 60_000;
 /// The reason of a job that was offered to workers in vain.
 const UNREADABLE: &str = "no free worker can read it, or takes one so large";
@@ -743,7 +743,7 @@ impl Applier<'_> {
                 if state.jobs.by_id(queue, origin.id).is_some() {
                     return None;
                 }
-                // As on a keeper's disk, the id of a discarded job is free at once.
+                // As in a local queue, the id of a discarded job is free at once.
                 if state.agreed_end_of(queue, origin.id, state.now) == Some(End::Cancelled) {
                     return None;
                 }

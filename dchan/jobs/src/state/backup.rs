@@ -139,24 +139,6 @@ impl<B: Contents> Snapshot<B> {
         snapshot
     }
 
-    /// Leaves out what version 1 of backups lacks: bounds, subscriptions, batches, the roles of jobs, and the follow-ups that
-    /// wait, as those would begin too early. Call it before the first frame.
-    pub(crate) fn restrict_to_version_1(&mut self) {
-        self.additions = Additions::default();
-        self.queue_records
-            .retain(|(_, record)| !matches!(record, Record::Subscription { .. }));
-
-        for number in std::mem::take(&mut self.batches).follow_ups() {
-            if let Some(job) = self.tables.jobs.get(number)
-                && job.awaited_batch().is_some()
-                && !self.tables.is_cancelled(number, job)
-            {
-                self.tables.jobs.remove(number);
-                self.head.jobs -= 1;
-            }
-        }
-    }
-
     fn save_queues(&mut self, state: &State) {
         for (&number, queue) in &state.queues {
             // A restore pauses its queue. That pause is not saved, only the one that the queue gets afterwards.

@@ -56,13 +56,6 @@ impl BatchSnapshot {
         }
     }
 
-    pub(super) fn follow_ups(&self) -> impl Iterator<Item = JobNumber> {
-        self.all.values().filter_map(|batch| match batch.follow_up {
-            FollowUp::Stored(number) => Some(number),
-            FollowUp::Missing | FollowUp::Over => None,
-        })
-    }
-
     /// Returns the next record that must precede this job, if there is one.
     pub(super) fn next_before(&mut self, job: &Job) -> Option<(QueueNumber, Record)> {
         if let Some(&(Role::Member(id) | Role::FollowUp(id))) = job.role() {

@@ -9,7 +9,10 @@
 //! Format 2 always has those parts, and ends with what [`freeze_format_2`] writes. Format 3 has the role of each job
 //! after its options, and goes on with what [`freeze_format_3`] writes.
 
-use std::io::{self, Read, Write};
+use std::{
+    convert::Infallible,
+    io::{self, Read, Write},
+};
 
 use dchan_raft::internal::{Frozen, SeqMap};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -364,7 +367,7 @@ fn read_list<T: DeserializeOwned>(from: &mut dyn Read, mut add: impl FnMut(T)) -
 
 fn write_frame(to: &mut dyn Write, value: &impl Serialize) -> io::Result<()> {
     let bytes =
-        postcard::serialize_with_flavor(value, ByteByByte(Vec::new())).map_err(io::Error::other)?;
+        postcard::serialize_with_flavor(value, ByteByByte(Vec::new())).map_err(|_| malformed())?;
     let len = match u32::try_from(bytes.len()) {
         Ok(len) if len <= MAX_FRAME_LEN => len,
         _ => return Err(malformed()),
@@ -379,13 +382,15 @@ struct ByteByByte(Vec<u8>);
 
 impl postcard::ser_flavors::Flavor for ByteByByte {
     type Output = Vec<u8>;
+    type PushError = Infallible;
+    type FinalizeError = Infallible;
 
-    fn try_push(&mut self, byte: u8) -> postcard::Result<()> {
+    fn try_push(&mut self, byte: u8) -> Result<(), Infallible> {
         self.0.push(byte);
         Ok(())
     }
 
-    fn finalize(self) -> postcard::Result<Vec<u8>> {
+    fn finalize(self) -> Result<Vec<u8>, Infallible> {
         Ok(self.0)
     }
 }

@@ -6,7 +6,7 @@
 //! A *group* is a group of jobs within a queue, unless it is called the Raft group. Times are in milliseconds on the
 //! clock of the Raft group. Start with `apply`, which makes the changes, and `jobs`, which has the tables.
 //!
-//! The *format* is the version of entries and checkpoints, which all members must be able to read. A job is *lent*
+//! The *format* is the version of entries and checkpoints. A job is *lent*
 //! while a worker may have it. It is *dead* once its whole group is cancelled, until a later entry *sweeps* (removes)
 //! it.
 
@@ -334,13 +334,6 @@ impl State {
         self.names.get(name).copied()
     }
 
-    /// Returns a number that rises whenever a queue is created or deleted.
-    pub(crate) fn generation(&self) -> u64 {
-        // This is the sum of the queues that were created and those that were deleted.
-        let created = u64::from(self.next_queue);
-        (2 * created).saturating_sub(self.queues.len() as u64)
-    }
-
     /// Iterates over the queues whose names follow `after`, in the order of their names.
     pub(crate) fn queues_after(
         &self,
@@ -427,13 +420,7 @@ impl State {
 }
 
 impl StateMachine for State {
-    const VERSION: u32 = Format::LATEST as u32;
-
     type Output = Applied;
-
-    fn version(&self) -> u32 {
-        self.format as u32
-    }
 
     fn apply(
         &mut self,

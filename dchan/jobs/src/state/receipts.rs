@@ -2,7 +2,7 @@
 //!
 //! Each such job has a *receipt* under its [`Origin`]. So does a pause that a queue has inherited.
 //!
-//! A node sends the jobs of its local queue when a replicated queue gets that name. It may send one again after the job
+//! A node sends the jobs of its local queue when it finds one in its directory. It may send one again after the job
 //! is done and gone here, so the jobs in the queue would not show the repeat.
 
 use std::collections::BTreeSet;

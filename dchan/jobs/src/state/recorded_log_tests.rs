@@ -1,4 +1,4 @@
-//! Applying an entry of format 1 does what it did in release 0.4.0. Otherwise, old and new founders diverge on one log.
+//! Applying an entry of format 1 does what it did in release 0.4.0. Otherwise, a stored log would lead to another state.
 //!
 //! `log.bin` has random entries of every kind, for a few queues, ids and keys, so that they meet jobs in every state.
 //! Chosen entries for rare cases follow. Release 0.4.0 has applied them all, and has noted a checksum of its state after
@@ -117,7 +117,9 @@ impl Member {
 
     /// Covers the blobs and the checkpoint, which includes the outcomes of each session's last bundle.
     fn checksum(&self) -> u32 {
-        crc32fast::hash(&postcard::to_extend(&self.blobs.payloads, self.checkpoint()).unwrap())
+        let mut bytes = self.checkpoint();
+        postcard::to_extend(&self.blobs.payloads, &mut bytes).unwrap();
+        crc32fast::hash(&bytes)
     }
 }
 

@@ -190,7 +190,7 @@ fn recorded_options_limits_and_schedules_lead_to_the_recorded_checkpoint() {
 #[test]
 fn a_recorded_resume_is_written_and_read() {
     let (step, recorded) = (Step::Resume(Namespace::new("q").unwrap()), b"\x0e\x01q");
-    assert_eq!(postcard::to_allocvec(&step).unwrap(), recorded);
+    assert_eq!(postcard::to_vec(&step).unwrap(), recorded);
     assert_eq!(postcard::from_bytes(recorded), Ok(step));
 }
 

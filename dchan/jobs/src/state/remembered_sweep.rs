@@ -1,7 +1,7 @@
 //! Frees the remembered ids of deleted queues, a part with each entry.
 //!
 //! No queue gets the number of a deleted one, so no entry can tell whether these ids are still there. The sweep is
-//! therefore no part of the format, and members of earlier releases keep the ids until they expire.
+//! therefore no part of the format.
 //!
 //! An id is *remembered* if its push has asked that it stays taken for some time after the job is over.
 

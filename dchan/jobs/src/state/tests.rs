@@ -7,6 +7,8 @@ use super::{apply::MAX_OUTCOMES, *};
 use crate::{
     JobState,
     entry::{Arrival, Cursor, NewJob, Op, Origin, Outcome, Past, Return, Step, Upload},
+    leader::fuzzing::propose,
+    protocol::Request,
 };
 
 /// A member without files.
@@ -358,4 +360,18 @@ fn a_bundle_is_the_last_of_its_session_only_if_the_next_entry_really_applies_it(
     // The first bundle is so large that it evicts the session of the second, which is then forgotten.
     let evicting = vec![bundle(id(2, 1, 1), 199_990), bundle(id(1, 2, 0), 1)];
     assert!(!is_last(&replica, id(1, 2, 0), evicting));
+}
+
+#[test]
+fn a_leader_raises_an_older_state_with_any_entry() {
+    for format in [Format::One, Format::Two] {
+        let mut replica = Replica { format, ..Replica::default() };
+        replica.apply(Vec::new());
+        assert_eq!(replica.state.format(), format);
+
+        let without_content = Request::Outcomes(Vec::new());
+        let (entry, _) = propose(&replica.state, without_content, false, Duration::ZERO).unwrap();
+        replica.state.apply(&entry, Duration::ZERO, &mut replica.blobs).unwrap();
+        assert_eq!(replica.state.format(), Format::LATEST);
+    }
 }

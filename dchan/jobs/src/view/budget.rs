@@ -9,8 +9,6 @@ use dchan_core::{Addr, Founder, Node, NodeEntry, NodeId, View};
 use tokio::sync::watch;
 use tracing::warn;
 
-use crate::targets;
-
 /// The tag with a node's memory limit. Its value is the limit in bytes, followed by `" detected"` unless the user has set it.
 pub const MEMORY_TAG: &str = "dchan.memory";
 const DETECTED: &str = " detected";
@@ -55,7 +53,9 @@ impl MaxMemory {
         match self {
             Self::Detected => system::memory_limit().map(|bytes| format!("{bytes}{DETECTED}")),
             Self::Bytes(bytes) if bytes < MIN_LIMIT => {
-                warn!(target: targets::REPLICATED, "`max_memory` is ignored, as it is only {bytes} bytes: expected at least {MIN_LIMIT}");
+                warn!(
+                    "`max_memory` is ignored, as it is only {bytes} bytes: expected at least {MIN_LIMIT}"
+                );
                 Self::Detected.tag()
             }
             Self::Bytes(bytes) => Some(bytes.to_string()),
@@ -83,7 +83,7 @@ impl Budget {
 
     fn parse(founder: &Addr, value: &str) -> Option<Self> {
         let detected = value.strip_suffix(DETECTED);
-        // A founder of release 0.6 announces any limit.
+        // No founder starts with a lower limit, so such a tag is ignored like a malformed one.
         let limit = detected.unwrap_or(value).parse().ok().filter(|limit| *limit >= MIN_LIMIT)?;
         let is_set_by_hand = detected.is_none();
         Some(Self { founder: founder.clone(), limit, is_set_by_hand, retained: 0 })

@@ -8,7 +8,7 @@ use dchan_raft::internal::MEMBER_TAG;
 use dchan_report::internal::NAME_TAG;
 use imbl::{OrdMap, ordmap::DiffItem};
 
-/// The tag of nodes that have a disk for queues.
+/// The tag of nodes that have a data directory. Its value means nothing.
 pub const QUEUES_TAG: &str = "dchan.queues";
 
 /// Iterates over the nodes that the view shows with a replica of the replicated queues.

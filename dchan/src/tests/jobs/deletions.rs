@@ -1,10 +1,10 @@
-//! Deletions of queues that are in use.
+//! Deletions of queues, also of those that are in use.
 
 use dchan_core::Namespace;
 use tokio::time::sleep;
 
 use super::*;
-use crate::{JobState, PushError, QueueStatus, every, internal::queue_client};
+use crate::{JobState, PushError, QueueError, QueueStatus, every, internal::queue_client};
 
 const MILLISECOND: Duration = Duration::from_millis(1);
 
@@ -22,6 +22,37 @@ fn assert_told<T: std::fmt::Debug>(error: &PushError<T>) {
     let is_told =
         matches!(error, PushError::Refused { reason, .. } if reason.contains("was deleted"));
     assert!(is_told, "{error:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_handle_deletes_its_queue_with_all_that_it_has_once_no_job_runs() {
+    let cluster = Cluster::start(2).founders(1).await;
+    let node = cluster.node(1);
+    let queue = node.jobs::<u32>("q").attempts(3).at_most(5).subscribe("t").await.unwrap();
+    queue.schedule("s", every(HOUR), 0).await.unwrap();
+    let first = queue.push(1).await.unwrap().id();
+    queue.push(2).await.unwrap();
+    queue.push(3).after(HOUR).await.unwrap();
+
+    let mut worker = worker(&node, 1).await;
+    let running = next(&mut worker).await;
+    queue.pause().await.unwrap();
+    let before = status(&node).await;
+    let refusal = queue.delete().await;
+    assert!(matches!(&refusal, Err(QueueError::Refused(why)) if why.contains("workers have jobs")));
+    assert_eq!(status(&node).await, before);
+
+    running.done();
+    reaches(&queue, first, JobStatus::Done).await;
+    assert_eq!(queue.delete().await, Ok(2));
+    assert_eq!(node.queues().await, Ok(Vec::new()));
+    assert_eq!(queue.delete().await, Ok(0));
+
+    // A push creates the queue again, and nothing of the old one is left.
+    queue.push(4).await.unwrap();
+    assert_eq!(*next(&mut worker).await, 4);
+    let new = status(&node).await.unwrap();
+    assert_eq!((new.attempts, new.at_most, new.schedules, new.subscriptions), (15, None, 0, 0));
 }
 
 #[tokio::test(start_paused = true)]

@@ -41,13 +41,7 @@ async fn priorities_are_strict_and_kept_through_retries_and_failovers() {
 #[tokio::test(start_paused = true)]
 async fn a_low_job_does_not_slip_in_between_the_high_ones_of_a_limited_group() {
     let (cluster, _) = start().await;
-    let queue = cluster
-        .node(CLIENT)
-        .local_queue("q")
-        .replicated()
-        .at_once_per_group(1)
-        .await
-        .unwrap();
+    let queue = cluster.node(CLIENT).jobs("q").at_once_per_group(1).await.unwrap();
     queue.push_all([2; 4]).priority(Priority::Low).await.unwrap();
     queue.push_all([1; 4]).priority(Priority::High).group("a").await.unwrap();
     let mut worker = worker(&cluster.node(WORKER), 1).await;
@@ -58,7 +52,7 @@ async fn a_low_job_does_not_slip_in_between_the_high_ones_of_a_limited_group() {
 async fn a_low_job_that_is_lent_ahead_yields_to_a_later_high_one_of_its_limited_group() {
     for limit in [1, 2] {
         let (cluster, _) = start().await;
-        let opening = cluster.node(CLIENT).local_queue("q").replicated();
+        let opening = cluster.node(CLIENT).jobs("q");
         let queue = opening.at_once_per_group(limit).await.unwrap();
         for (n, priority) in [(2, Priority::Low), (1, Priority::High)] {
             for group in ["a", "b", "c"] {
@@ -99,7 +93,7 @@ async fn a_large_group_holds_up_no_other_for_more_than_one_round() {
 #[tokio::test(start_paused = true)]
 async fn at_once_holds_for_all_workers_together_and_across_a_failover() {
     let (cluster, _) = start().await;
-    let queue = cluster.node(CLIENT).local_queue("q").replicated().at_once(2).await.unwrap();
+    let queue = cluster.node(CLIENT).jobs("q").at_once(2).await.unwrap();
     queue.push_all(0..5).await.unwrap();
     let mut first = worker(&cluster.node(WORKER), 3).await;
     let running = [next(&mut first).await, next(&mut first).await];
@@ -115,20 +109,14 @@ async fn at_once_holds_for_all_workers_together_and_across_a_failover() {
     done.done();
     let _third = next(&mut second).await;
     assert_idle(&mut second).await;
-    cluster
-        .node(CLIENT)
-        .local_queue::<u32>("q")
-        .replicated()
-        .clear_limits()
-        .await
-        .unwrap();
+    cluster.node(CLIENT).jobs::<u32>("q").clear_limits().await.unwrap();
     finish(&mut second, 2).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_limit_of_nothing_is_refused() {
     let (cluster, _) = start().await;
-    let open = || cluster.node(CLIENT).local_queue::<u32>("q").replicated();
+    let open = || cluster.node(CLIENT).jobs::<u32>("q");
     for opening in [open().at_once(0), open().at_once_per_group(0), open().rate(1, Duration::ZERO)]
     {
         assert!(matches!(opening.await, Err(OpenQueueError::Limit(_))));
@@ -139,7 +127,7 @@ async fn a_limit_of_nothing_is_refused() {
 async fn one_at_once_per_group_keeps_the_order_through_failures_and_kills() {
     const GROUPS: u32 = 4;
     let cluster = Cluster::start(6).founders(3).await;
-    let opening = cluster.node(CLIENT).local_queue("q").replicated().at_once_per_group(1);
+    let opening = cluster.node(CLIENT).jobs("q").at_once_per_group(1);
     let queue = opening.retry_after(SECOND / 10..=SECOND).await.unwrap();
     for n in 0..200 {
         queue.push(n).group((n % GROUPS).to_string()).await.unwrap();
@@ -189,13 +177,7 @@ async fn one_at_once_per_group_keeps_the_order_through_failures_and_kills() {
 #[tokio::test(start_paused = true)]
 async fn a_job_between_two_attempts_holds_up_only_its_own_group() {
     let (cluster, _) = start().await;
-    let queue = cluster
-        .node(CLIENT)
-        .local_queue("q")
-        .replicated()
-        .at_once_per_group(1)
-        .await
-        .unwrap();
+    let queue = cluster.node(CLIENT).jobs("q").at_once_per_group(1).await.unwrap();
     queue.push_all([1, 2]).group("a").await.unwrap();
     let mut worker = worker(&cluster.node(WORKER), 4).await;
     next(&mut worker).await.retry_in(10 * LONG);
@@ -210,13 +192,7 @@ async fn a_job_between_two_attempts_holds_up_only_its_own_group() {
 #[tokio::test(start_paused = true)]
 async fn a_rate_holds_for_twenty_workers_while_leaders_are_killed() {
     let (cluster, _) = start().await;
-    let queue = cluster
-        .node(CLIENT)
-        .local_queue("q")
-        .replicated()
-        .rate(10, SECOND)
-        .await
-        .unwrap();
+    let queue = cluster.node(CLIENT).jobs("q").rate(10, SECOND).await.unwrap();
     let begun = Arc::new(Mutex::new(Vec::new()));
     for at in [CLIENT, WORKER].repeat(10) {
         let begun = begun.clone();

@@ -1,7 +1,6 @@
-//! What `QueueAt`, `Node::change_queue`, release 0.3, the overview and the metrics see of a replicated queue.
+//! What `Node::queues`, `Node::change_queue`, the overview and the metrics see of a queue.
 
 use dchan_core::Namespace;
-use dchan_local_queue::internal::{Answer, QUEUES, Request, Timeouts, ask_only};
 
 use super::*;
 use crate::{
@@ -13,46 +12,70 @@ fn name() -> Namespace {
     Namespace::new("q").unwrap()
 }
 
-#[tokio::test]
-async fn only_the_leader_reports_a_queue_beside_its_own_of_that_name() {
-    let dir = tempfile::tempdir().unwrap();
-    let cluster = Cluster::start(4).founders(3).data_dir(dir.path()).await;
-    let queue = cluster.node(CLIENT).jobs("q").await.unwrap();
-    let (leader, client) = (cluster.node(leader(&cluster, &queue).await), cluster.node(CLIENT));
-    let own = leader.local_queue::<u32>("q").await.unwrap();
-    let mut ids = vec![own.push(0).await.unwrap()];
-    for n in 1..3 {
-        ids.push(queue.push(n).await.unwrap().id());
+#[tokio::test(start_paused = true)]
+async fn any_node_lists_the_queues_with_their_status() {
+    let cluster = Cluster::start(4).founders(3).await;
+    let client = cluster.node(CLIENT);
+    assert_eq!(client.queues().await, Ok(Vec::new()));
+
+    let opening = client.jobs::<u32>("videos").attempts(3).retry_after(SECOND..=HOUR);
+    opening.at_most(9).await.unwrap().pause().await.unwrap();
+    let mails = client.jobs::<u32>("mails").await.unwrap();
+    mails.push(1).await.unwrap();
+    mails.push(2).after(HOUR).await.unwrap();
+
+    for at in 0..4 {
+        let queues = cluster.node(at).queues().await.unwrap();
+        let [mails, videos] = &queues[..] else {
+            panic!("{queues:?}")
+        };
+
+        assert_eq!((mails.name.as_str(), videos.name.as_str()), ("mails", "videos"));
+        assert_eq!((mails.jobs.waiting, mails.jobs.delayed), (1, 1));
+        assert_eq!((mails.is_paused, videos.is_paused), (false, true));
+        assert_eq!((mails.at_most, videos.at_most), (None, Some(9)));
+        assert_eq!((mails.attempts, videos.attempts), (15, 3));
+        assert_eq!(mails.retry_after, SECOND..=600 * SECOND);
+        assert_eq!(videos.retry_after, SECOND..=HOUR);
     }
-    for founder in FOUNDERS.map(|at| cluster.node(at)) {
-        let status = client.queues_at(founder.id()).try_status().await.unwrap();
-        let seen = Vec::from_iter(status.iter().map(|one| (one.is_replicated, one.jobs.waiting)));
-        let leads = founder.id() == leader.id();
-        assert_eq!(seen, if leads { vec![(false, 1), (true, 2)] } else { Vec::new() });
-        let text = founder.metrics().to_prometheus();
-        for series in ["{namespace=\"q\"} 1\n", "{namespace=\"q\",replicated=\"true\"} 2\n"] {
-            assert_eq!(text.contains(&format!("dchan_waiting_jobs{series}")), leads, "{text}");
-        }
-    }
-    let (at, mut last) = (client.queues_at(leader.id()), None);
-    for (n, id) in ids.iter().enumerate() {
-        last = at.try_jobs(&name(), JobState::Waiting, last.as_ref(), 1).await.unwrap().pop();
-        assert_eq!(last.as_ref().map(|job| job.id), Some(*id));
-        assert_eq!(at.excerpt(&name(), *id).await, Ok(Some(n.to_string())));
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_the_leader_reports_and_changes_a_queue() {
+    let (cluster, queue) = start().await;
+    queue.push_all([1, 2]).await.unwrap();
+    let leader = leader(&cluster, &queue).await;
+
+    for at in FOUNDERS {
+        let text = cluster.node(at).metrics().to_prometheus();
+        let series = "dchan_waiting_jobs{namespace=\"q\",replicated=\"true\"} 2\n";
+        assert_eq!(text.contains(series), at == leader, "{text}");
     }
 
-    let timeouts = Timeouts { silence: LONG, total: LONG };
-    let as_old =
-        async |request| ask_only(&client, leader.id(), QUEUES, request, timeouts).await.unwrap();
-    let Answer::Status(all) = as_old(Request::Status).await else {
-        panic!("no status")
-    };
-    assert_eq!(Vec::from_iter(all.iter().map(|one| one.jobs.waiting)), [3]);
-    let change = QueueChange::Discard(Some(ids[2]));
-    assert!(matches!(as_old(Request::Change { queue: name(), change }).await, Answer::Changed(1)));
+    let changed = cluster.node(CLIENT).change_queue(&name(), QueueChange::DiscardAll(None)).await;
+    assert_eq!(Vec::from_iter(changed.into_iter().map(|(_, jobs)| jobs)), [Ok(2)]);
+}
 
-    let changed = client.change_queue(&name(), QueueChange::DiscardAll(None)).await;
-    assert_eq!(changed.into_iter().map(|(_, jobs)| jobs.unwrap()).sum::<usize>(), 2);
+#[tokio::test(start_paused = true)]
+async fn a_new_cluster_offers_every_feature_while_one_founder_is_down() {
+    for down in FOUNDERS {
+        let (cluster, queue) = start().await;
+        let node = cluster.node(CLIENT);
+        let delayed = queue.push(1).after(HOUR).await.unwrap().id();
+        cluster.kill(down).await;
+
+        assert_eq!(queue.select().run_now().await, Ok(1));
+        assert_eq!(queue.state(delayed).await, Ok(JobStatus::Waiting));
+
+        let in_2099 = std::time::UNIX_EPOCH + 129 * 365 * 24 * HOUR;
+        queue.push(2).at(in_2099).await.unwrap();
+        queue.push(3).attempts(3).await.unwrap();
+        node.jobs::<u32>("q").at_most(1000).subscribe("order.*").await.unwrap();
+
+        let status = node.queues().await.unwrap().remove(0);
+        assert_eq!((status.jobs.waiting, status.jobs.delayed), (2, 1));
+        assert_eq!((status.at_most, status.subscriptions), (Some(1000), 1));
+    }
 }
 
 #[tokio::test(start_paused = true)]
@@ -69,7 +92,7 @@ async fn the_overview_keeps_failed_jobs_during_an_election_and_retries_them_afte
     cluster.kill(leader(&cluster, &queue).await).await;
     for _ in 0..5 {
         let row = overview.next().await.channels.remove(0);
-        assert_eq!((row.replicated, row.failed, &*row.reasons[0].jobs[0].job), (true, 1, "7"));
+        assert_eq!((row.failed, &*row.reasons[0].jobs[0].job), (1, "7"));
     }
     let failed = overview.next().await.channels.remove(0).reasons.remove(0);
     let said = overview
@@ -114,7 +137,7 @@ async fn without_a_majority_no_change_is_confirmed_and_no_queue_is_empty() {
         changed.iter().any(|(_, made)| matches!(made, Err(QueueError::NoQuorum(_)))),
         "{changed:?}"
     );
-    let status = client.queues_at(survivor.id()).try_status().await;
+    let status = client.queues().await;
     assert!(matches!(status, Err(QueueError::NoQuorum(_))), "{status:?}");
     let knows_none = async || !survivor.metrics().replica.unwrap().has_leader;
     Wait::at_most(LONG).until_async("the metrics show no leader", knows_none).await;

@@ -180,7 +180,7 @@ async fn an_empty_selection_has_a_near_miss() {
     queue.push(5).id(JobId(5)).group("acme").after(HOUR).await.unwrap();
 
     let contains = |text: &str| Condition::Contains(text.into());
-    let reason = |text: &str| Condition::reason(text.into());
+    let reason = |text: &str| Condition::Reason(text.into());
     let group = |name: &str| Condition::Group(name.into());
     let node = cluster.node(CLIENT);
     for (conditions, id, difference) in [

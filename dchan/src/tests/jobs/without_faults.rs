@@ -28,13 +28,7 @@ async fn jobs_arrive_in_push_order_with_their_ids_and_headers() {
 #[tokio::test(start_paused = true)]
 async fn ids_and_keys_hold_for_the_cluster_until_the_job_is_over() {
     let (cluster, queue) = start().await;
-    let other = cluster
-        .node(0)
-        .local_queue::<u32>("q")
-        .replicated()
-        .keep_outcomes(LONG / 6)
-        .await
-        .unwrap();
+    let other = cluster.node(0).jobs::<u32>("q").keep_outcomes(LONG / 6).await.unwrap();
     let (id, mut worker) = (JobId(7), worker(&cluster.node(WORKER), 1).await);
     assert_eq!(queue.push(1).id(id).unique("k").await.unwrap(), PushOutcome::Added(id));
     let job = next(&mut worker).await;
@@ -60,8 +54,7 @@ async fn ids_and_keys_hold_for_the_cluster_until_the_job_is_over() {
 async fn a_job_fails_after_its_attempts_and_can_be_retried_and_discarded() {
     let (cluster, queue) = start().await;
     let node = cluster.node(WORKER);
-    node.local_queue::<u32>("q")
-        .replicated()
+    node.jobs::<u32>("q")
         .attempts(3)
         .retry_after(LONG / 6..=LONG / 6)
         .await
@@ -134,7 +127,7 @@ async fn a_large_job_arrives_whole_and_one_beyond_the_limit_is_refused() {
         .founders(3)
         .config(|config| config.limits.message = 3 << 20)
         .await;
-    let queue = cluster.node(CLIENT).local_queue::<Bytes>("q").replicated().await.unwrap();
+    let queue = cluster.node(CLIENT).jobs::<Bytes>("q").await.unwrap();
     let large: Bytes = (0..2_900_000_u32).map(|n| (n % 251) as u8).collect();
     let id = queue.push(large.clone()).await.unwrap().id();
     assert!(queue.read(id).await.unwrap() == Some(large.clone()));
@@ -144,14 +137,14 @@ async fn a_large_job_arrives_whole_and_one_beyond_the_limit_is_refused() {
     assert!(matches!(error, PushError::TooLarge { limit: 3_145_728, .. }), "{error}");
     let error = queue.push(Bytes::new()).unique("k".repeat(5000)).await.unwrap_err();
     assert_eq!(error.to_string(), "the unique key has 5000 bytes: expected at most 4096");
-    let other = cluster.node(0).local_queue::<bool>("q").replicated().await.unwrap();
+    let other = cluster.node(0).jobs::<bool>("q").await.unwrap();
     assert!(matches!(other.read(id).await, Err(QueueError::Unreadable(_))));
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_cluster_without_founders_says_so() {
     let cluster = Cluster::start(1).await;
-    let error = cluster.node(0).local_queue::<u32>("q").replicated().await.unwrap_err();
+    let error = cluster.node(0).jobs::<u32>("q").await.unwrap_err();
     assert!(
         matches!(&error, OpenQueueError::NotReplicable(why) if why.contains("no founders")),
         "{error}"
@@ -161,12 +154,11 @@ async fn a_cluster_without_founders_says_so() {
 #[tokio::test(start_paused = true)]
 async fn one_founder_keeps_its_jobs_and_delays_across_a_restart() {
     let cluster = Cluster::start(1).founders(1).await;
-    let queue = cluster.node(0).local_queue::<u32>("q").replicated().await.unwrap();
+    let queue = cluster.node(0).jobs::<u32>("q").await.unwrap();
     let delayed = queue.push(1).after(LONG * 10).await.unwrap().id();
     queue.push(2).await.unwrap();
     let node = cluster.restart(0).await;
-    let (queue, mut worker) =
-        (node.local_queue::<u32>("q").replicated().await.unwrap(), worker(&node, 2).await);
+    let (queue, mut worker) = (node.jobs::<u32>("q").await.unwrap(), worker(&node, 2).await);
     let ready = next(&mut worker).await;
     assert_eq!((*ready, queue.state(delayed).await), (2, Ok(JobStatus::Delayed)));
     sleep(LONG * 10).await;
@@ -174,13 +166,10 @@ async fn one_founder_keeps_its_jobs_and_delays_across_a_restart() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_option_out_of_range_is_refused_where_the_released_builder_clamps_it() {
+async fn an_option_out_of_range_is_refused() {
     let cluster = Cluster::start(1).founders(1).await;
     let node = cluster.node(0);
-    let attempts = async || {
-        let queues = node.queues_at(node.id()).try_status().await.unwrap();
-        queues.first().and_then(|queue| queue.attempts)
-    };
+    let attempts = async || node.queues().await.unwrap().first().map(|queue| queue.attempts);
     let open = || node.jobs::<u32>("q");
     for (opening, reason) in [
         (open().attempts(0), "`attempts` is 0: expected at least 1"),
@@ -194,16 +183,6 @@ async fn an_option_out_of_range_is_refused_where_the_released_builder_clamps_it(
     }
     open().attempts(7).await.unwrap();
     assert_eq!(attempts().await, Some(7));
-
-    node.local_queue::<u32>("q")
-        .replicated()
-        .attempts(25)
-        .retry_after(LONG..=LONG / 2)
-        .await
-        .unwrap();
-    assert_eq!(attempts().await, Some(15));
-    node.local_queue::<u32>("q").attempts(0).replicated().await.unwrap();
-    assert_eq!(attempts().await, Some(1));
 }
 
 #[tokio::test(start_paused = true)]

@@ -16,12 +16,11 @@ use tempfile::NamedTempFile;
 use tracing::warn;
 
 use super::BackupError;
-use crate::{
-    entry::backup::{Additions, Head, Section, encode},
-    targets,
-};
+use crate::entry::backup::{Additions, Head, Section, encode};
 
 const MAGIC: &[u8] = b"dchan backup\n";
+/// The version that is written. Version 1 lacks the frame with the [`Additions`].
+const VERSION: u32 = 2;
 /// How a file of gzip begins (RFC 1952). The manual suggests compressing a backup with it.
 const GZIP_MAGIC: &[u8] = b"\x1f\x8b";
 
@@ -64,17 +63,11 @@ impl Writer {
         Ok(Self { file, path, checksum: Hasher::new(), unsynced: 0 })
     }
 
-    /// Writes all that precedes the records, in the earliest version that can hold it.
+    /// Writes all that precedes the records.
     pub(super) fn write_head(&mut self, head: &Head, additions: &Additions) -> io::Result<()> {
-        let has_additions = *additions != Additions::default();
-        let version: u32 = if has_additions { 2 } else { 1 };
-        self.file.as_file_mut().write_all(&[MAGIC, &version.to_le_bytes()].concat())?;
-
+        self.file.as_file_mut().write_all(&[MAGIC, &VERSION.to_le_bytes()].concat())?;
         self.write(&encode(head))?;
-        if has_additions {
-            self.write(&encode(additions))?;
-        }
-        Ok(())
+        self.write(&encode(additions))
     }
 
     /// Appends one frame.
@@ -103,7 +96,7 @@ impl Writer {
             && let Some(dir) = self.path.parent()
             && let Err(error) = File::open(dir).and_then(|dir| dir.sync_all())
         {
-            warn!(target: targets::BACKUP, %error, path = %self.path.display(), "the backup is written, but its directory cannot be fsynced: a power failure may undo it");
+            warn!(%error, path = %self.path.display(), "the backup is written, but its directory cannot be fsynced: a power failure may undo it");
         }
 
         Ok(())

@@ -21,7 +21,6 @@ use crate::{
     options::limits::check_bound,
     protocol::{Action, Answer, Request, check_records},
     state::{MAX_QUEUES, usage::RestoredMemory},
-    targets,
     view::budget::Budget,
 };
 
@@ -57,12 +56,6 @@ pub(super) async fn run(backup: Backup) -> Result<BackupSummary, BackupError> {
     }
     check_memory(&backup.replicated.node, memory).await?;
 
-    // Topics, batches and bounds need format 3, which older founders refuse. So that begins before all other changes.
-    if file.additions.has_later_records
-        && let Some(queue) = file.records.keys().next()
-    {
-        client.submit(queue, Action::BeginFormat3).await?;
-    }
     let bounds = file
         .additions
         .bounds
@@ -105,7 +98,7 @@ async fn check_memory(node: &Node, needed: u64) -> Result<(), QueueError> {
             "{problem}: raise --max-memory, or restore fewer queues"
         )));
     }
-    warn!(target: targets::BACKUP, "{problem}: the founders may run out of memory during this restore");
+    warn!("{problem}: the founders may run out of memory during this restore");
     Ok(())
 }
 
@@ -293,7 +286,7 @@ async fn submit(client: &Client, queue: Namespace, action: Action) -> Result<u64
     match client.submit(&queue, action).await? {
         Outcome::Changed { .. } => Ok(0),
         Outcome::FollowUpsSkipped(jobs) => {
-            warn!(target: targets::BACKUP, %queue, jobs, "follow-ups are not restored, because their batches have others in other queues");
+            warn!(%queue, jobs, "follow-ups are not restored, because their batches have others in other queues");
             Ok(jobs.into())
         }
         Outcome::FollowUpLent(follow_up) => {

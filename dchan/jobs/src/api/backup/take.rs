@@ -79,15 +79,8 @@ async fn attempt(backup: &Backup) -> Result<Option<BackupSummary>, BackupError> 
 
 /// Has the leader take a snapshot, and returns all that precedes its records.
 async fn begin(client: &Client) -> Result<(Head, Additions), ClientError> {
-    let answer = match client.ask_if_known(Request::Backup(BackupRequest::Begin2)).await? {
-        Some(answer) => answer,
-        // A leader of release 0.5 knows only the earlier request, and its queues have nothing that version 1 lacks.
-        None => client.ask(Request::Backup(BackupRequest::Begin)).await?,
-    };
-
-    match answer {
-        Answer::BackupBegun2(head, additions) => Ok((head, additions)),
-        Answer::BackupBegun(head) => Ok((head, Additions::default())),
+    match client.ask(Request::Backup(BackupRequest::Begin)).await? {
+        Answer::BackupBegun(head, additions) => Ok((head, additions)),
         _ => Err(ClientError::unexpected()),
     }
 }

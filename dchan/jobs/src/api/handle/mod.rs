@@ -341,6 +341,35 @@ impl<T> ReplicatedQueue<T> {
         }
     }
 
+    /// Deletes the queue with its jobs, settings, limits, schedules and subscriptions, and returns the number of deleted
+    /// jobs. That is 0 if the queue is gone already.
+    ///
+    /// The deleted members of a [batch](ReplicatedPush::batch) count as removed, which can release a follow-up in another
+    /// queue. Handles stay valid: a later push creates the queue again with the default settings, unless it
+    /// [waits for room](ReplicatedPush::wait_for_room).
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let cluster = dchan::testing::Cluster::start(1).founders(1).await;
+    /// # let node = cluster.node(0);
+    /// let mails = node.jobs::<String>("mails").await?;
+    /// mails.push("ann@example.org".into()).await?;
+    /// assert_eq!(mails.delete().await?, 1);
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// Returns [`QueueError::Refused`], and changes nothing, while a job is running or a push waits for room. So stop the
+    /// producers first, [pause](Self::pause) the queue, and wait for its running jobs.
+    ///
+    /// A long queue is deleted in several steps. If a later one fails, the queue is paused and has lost some of its jobs.
+    /// The error is then [`QueueError::Unconfirmed`], and another call deletes the rest.
+    pub async fn delete(&self) -> Result<usize, QueueError> {
+        Ok(self.client().delete(&self.name).await?)
+    }
+
     fn untyped(&self) -> ReplicatedQueue<()> {
         ReplicatedQueue::new(self.name.clone(), self.node.clone(), self.replicated.clone())
     }

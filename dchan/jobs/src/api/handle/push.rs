@@ -114,8 +114,7 @@ impl<T> ReplicatedPush<T> {
     /// If it may have begun, or can [expire](Self::expires_after), this job [replaces](Self::replace) it. Two runs can then
     /// overlap, unless their [group](Self::group) has a limit of 1.
     ///
-    /// The push fails with [`PushError::Refused`] without a key, together with `replace`, or if the leader runs a release
-    /// before 0.7.
+    /// The push fails with [`PushError::Refused`] without a key, or together with `replace`.
     pub fn until_begun(mut self) -> Self {
         self.push.until_begun = true;
         self
@@ -125,8 +124,8 @@ impl<T> ReplicatedPush<T> {
     ///
     /// The producers that wait take turns, and hold up no other push of their node. A delay and an expiry count from the end
     /// of the wait. That has no time limit, but fails like any push with [`PushError::NoQuorum`] if no leader answers, or if
-    /// the node stops. It fails with [`PushError::Refused`] if the leader runs a release before 0.7, or if the queue was
-    /// deleted. Unlike other pushes, it does not create the queue again, which would lack its bound.
+    /// the node stops. It fails with [`PushError::Refused`] if the queue was deleted. Unlike other pushes, it does not
+    /// create the queue again, which would lack its bound.
     ///
     /// # Cancel safety
     ///

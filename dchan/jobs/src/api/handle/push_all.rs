@@ -30,7 +30,6 @@ use crate::{
     options::warnings,
     protocol::{MAX_BUNDLE_COMMANDS, MAX_BUNDLES_IN_FLIGHT},
     push::Push,
-    targets,
 };
 
 /// The number of pushes in flight. One bundle is encoded while the others are committed.
@@ -235,7 +234,7 @@ fn warn_of_known(node: &Node, queue: &Namespace, known: usize, pushed: usize) {
         return;
     };
     warn!(
-        target: targets::REPLICATED, %queue, suppressed = held.lines(),
+        %queue, suppressed = held.lines(),
         "{known} of {pushed} jobs were known, and are not added again. That is right for a repeat of the same list, but \
          any other list needs its own base for `ids`"
     );

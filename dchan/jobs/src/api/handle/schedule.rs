@@ -9,7 +9,6 @@ use tracing::info;
 
 use crate::{
     Priority, QueueError, ReplicatedQueue, Timing, base::content, client::Client, entry::Recurring,
-    targets,
 };
 
 /// The header with the name of a job's schedule.
@@ -101,7 +100,7 @@ pub(super) fn remove_others<'a>(
             // Another instance of the program may have removed it since it was listed.
             let was_there = client.unschedule(queue, &schedule.name).await?;
             if was_there {
-                info!(target: targets::REPLICATED, %queue, schedule = schedule.name, "removed a schedule that is not among those to retain");
+                info!(%queue, schedule = schedule.name, "removed a schedule that is not among those to retain");
                 removed.push(schedule.name);
             }
         }

@@ -25,10 +25,9 @@ use crate::{
 ///
 /// # Errors
 ///
-/// [`QueueError::Refused`] means that nothing has changed, because a text is empty, no age fits, the queue or the batch is unknown, the
-/// change is not for jobs in the selected state, or the leader is too old. Selections need dchan 0.7 there, and
-/// [`failed_for`](Self::failed_for), [`retrying`](Self::retrying) and a reason with `<*>` need 0.8. A change that fails partway
-/// returns [`QueueError::Unconfirmed`] with the number of jobs so far, and is safe to repeat.
+/// [`QueueError::Refused`] means that nothing has changed, because a text is empty, no age fits, the queue or the batch is unknown, or
+/// the change is not for jobs in the selected state. A change that fails partway returns [`QueueError::Unconfirmed`] with
+/// the number of jobs so far, and is safe to repeat.
 ///
 /// # Cancel safety
 ///
@@ -56,7 +55,7 @@ impl JobSelection {
     /// The text may be as `dchan top` or the dashboard shows it: cut with `…`, with escapes such as `\n`, or with `<*>`, which
     /// stands for one name or number.
     pub fn reason(self, text: impl Into<String>) -> Self {
-        self.and(Condition::reason(text.into()))
+        self.and(Condition::Reason(text.into()))
     }
 
     /// Selects only the jobs that have this text in their content, their unique key, or a header as `name=value`.
@@ -120,7 +119,7 @@ impl JobSelection {
     }
 
     /// Ends the delays of the selected jobs, and returns their number. They keep their attempts and their expiry, and a
-    /// follow-up goes on waiting for its batch. All founders must run dchan 0.6 or later.
+    /// follow-up goes on waiting for its batch.
     ///
     /// With a [`reason`](Self::reason), this is only for the jobs that are [`retrying`](Self::retrying).
     pub async fn run_now(&self) -> Result<usize, QueueError> {

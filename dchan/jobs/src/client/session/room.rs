@@ -20,7 +20,6 @@ use crate::{
     client::{ClientError, leader_search::Attempts, list},
     entry::millis,
     protocol::{Action, Answer, Attempt, Command, MAX_BUNDLE_COMMANDS, Request, RoomRequest},
-    targets,
 };
 
 /// How often a line looks for callers that have stopped waiting.
@@ -299,7 +298,7 @@ impl LineTask {
             "the queue"
         };
         warn!(
-            target: targets::REPLICATED, name = %self.key.name, seconds = waited.as_secs(),
+            name = %self.key.name, seconds = waited.as_secs(),
             "waits for room, because {kind} is full: `dchan top` says why"
         );
     }

@@ -9,7 +9,7 @@ use dchan_core::{JobId, Namespace, NodeId};
 use tokio::time::Instant;
 use tracing::info;
 
-use crate::targets;
+use super::TARGET;
 
 const INTERVAL: Duration = Duration::from_secs(60);
 /// So many changes of a source get a line each.
@@ -65,7 +65,7 @@ impl Singles {
         source.jobs += 1;
         if source.jobs <= MAX_LINES {
             let queue = queue.as_str();
-            info!(target: targets::ACTIONS, queue, jobs = 1, from = source.node, "{what}: id {job}");
+            info!(target: TARGET, queue, jobs = 1, from = source.node, "{what}: id {job}");
         } else if source.held_back.len() < MAX_NAMED_JOBS {
             source.held_back.push(job);
         }
@@ -88,7 +88,7 @@ impl Singles {
 
             let jobs = changes.of_further_sources;
             if jobs > 0 {
-                info!(target: targets::ACTIONS, jobs, "{what}: by their ids, in further queues or from further nodes");
+                info!(target: TARGET, jobs, "{what}: by their ids, in further queues or from further nodes");
             }
         }
     }
@@ -106,6 +106,6 @@ impl Source {
         if jobs > MAX_NAMED_JOBS {
             ids += &format!(" and {} more", jobs - MAX_NAMED_JOBS);
         }
-        info!(target: targets::ACTIONS, queue, jobs, from = self.node, "{what}: ids {ids}");
+        info!(target: TARGET, queue, jobs, from = self.node, "{what}: ids {ids}");
     }
 }

@@ -6,7 +6,7 @@ use dchan_core::{
 };
 use tracing::{field, warn};
 
-use crate::{targets, view::tags::describe_node};
+use crate::view::tags::describe_node;
 
 /// An attempt that has ended without success.
 pub(in crate::leader) struct EndedAttempt<'a> {
@@ -49,7 +49,6 @@ impl EndedAttempt<'_> {
         };
 
         warn!(
-            target: targets::LEADER_AGENDA,
             %queue,
             %job,
             attempt,

@@ -1,8 +1,7 @@
 //! Reads cron expressions as people write them for other schedulers.
 //!
-//! The founders store an expression, and each of them must be able to read it, even one of release 0.4. So a form that
-//! croner, the crate that parses expressions, refuses is rewritten into one that it takes. An expression that it takes
-//! keeps its text and its meaning.
+//! The founders store an expression as text, and parse it with the crate croner. So a form that croner refuses is
+//! rewritten into one that it takes. An expression that it takes keeps its text and its meaning.
 
 use croner::parser::{CronParser, FixedTimeRule, Year};
 
