@@ -335,7 +335,7 @@ pub(crate) struct Subscriber {
 
 /// Why a subscribed queue cannot take an event. `protocol::Cause` describes the variants.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Obstacle {
+pub(crate) enum Obstacle {
     Restore,
     CancelledJob,
     Bound,
@@ -459,7 +459,7 @@ pub struct Settings {
 
 /// The jobs that a change of many jobs has yet to look at. Such a change takes several entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Cursor {
+pub(crate) struct Cursor {
     /// The number of the next job to look at.
     pub(crate) first: JobNumber,
     /// The jobs from this number on were pushed after the change began, and are left out.
@@ -470,7 +470,7 @@ pub struct Cursor {
 
 /// The result of one command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Outcome {
+pub(crate) enum Outcome {
     Added,
     /// The queue has a job with this id or key. Its state is `None` if the job is over and its id is still taken.
     Known {

@@ -13,7 +13,7 @@
 //! |---|---|
 //! | `api` | what an application calls: queues, topics, batches, singletons and backups |
 //! | `node` | `Replicated`, which each node owns: its client and, on a disk, its `member` of the group |
-//! | `admin` | what an operator does: changes of the founders, exports, and salvage |
+//! | `admin` | what an operator does: changes of the founders, and salvage |
 //! | `options`, `info`, `error` | what a program sets, and what it is told |
 //! | `push` | the options of one push, and their conversion to requests and entries |
 //! | `view` | the tags by which nodes announce their disks and their memory |

@@ -21,7 +21,6 @@ use crate::{
         backup::{Additions, Head, Record},
     },
     info::{
-        JobPage,
         listed::{FoundJob, JobList, Listing},
         selection::{Page, PageChange, PageRequest, Selection},
         status::{JobEnd, JobStatus},
@@ -294,11 +293,6 @@ pub(crate) enum Query {
         queue: Namespace,
         job: JobId,
     },
-    /// The jobs in all states, one page at a time.
-    AllJobs {
-        queue: Namespace,
-        after: Option<JobNumber>,
-    },
     /// The leader, and how far each replica is.
     Copies,
     /// How these jobs have ended, if they have.
@@ -360,7 +354,6 @@ pub(crate) enum Answer {
     Status(JobStatus),
     Read(Option<ContentPart>),
     Excerpt(Option<String>),
-    AllJobs(JobPage),
     Copies(Copies),
     /// The disks are too full for the request, for this reason. It has changed nothing.
     Full(String),

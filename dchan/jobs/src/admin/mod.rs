@@ -1,6 +1,5 @@
-//! The tools of an operator: changing the founders, exporting a queue, and reading the files of a stopped founder.
+//! The tools of an operator: changing the founders, explaining an empty search, and reading the files of a stopped founder.
 
-pub(crate) mod export;
 pub(crate) mod founders;
 pub(crate) mod near_miss;
 pub(crate) mod stopped;

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use dchan_core::{Headers, StoredMessage};
 
 /// A job with more content is stored in parts of this size, so that it does not hold up small ones.
-pub const PART_LEN: usize = 256 << 10;
+pub(crate) const PART_LEN: usize = 256 << 10;
 /// The header with the time for which a job was scheduled, in milliseconds since 1970.
 pub(crate) const TICK_HEADER: &str = "tick-ms";
 
@@ -12,7 +12,7 @@ pub(crate) const TICK_HEADER: &str = "tick-ms";
 pub(crate) const LOST: &str = "its content was damaged, and is lost";
 
 /// Returns the headers, the schema and the value of a job as one string of bytes.
-pub fn encode(headers: &Headers, message: &StoredMessage) -> Bytes {
+pub(crate) fn encode(headers: &Headers, message: &StoredMessage) -> Bytes {
     let headers: Vec<(&str, &str)> = headers.iter().collect();
 
     // The number of headers and the length of the schema take a byte each. So the capacity is exact for a job without
@@ -26,7 +26,7 @@ pub fn encode(headers: &Headers, message: &StoredMessage) -> Bytes {
 }
 
 /// Reverses [`encode`]. Returns `None` if the bytes are malformed.
-pub fn decode(content: &Bytes) -> Option<(Headers, StoredMessage)> {
+pub(crate) fn decode(content: &Bytes) -> Option<(Headers, StoredMessage)> {
     let (headers, message) = split_headers(content)?;
     let (schema, value) = postcard::take_from_bytes::<&[u8]>(&message).ok()?;
 

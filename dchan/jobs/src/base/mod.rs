@@ -1,6 +1,6 @@
 //! Small helpers that need nothing else of this crate.
 
-pub mod content;
+pub(crate) mod content;
 pub(crate) mod hash;
 pub(crate) mod millis;
 pub(crate) mod redeliveries;

@@ -7,6 +7,8 @@ use dchan_core::{
     internal::{LentJob, environment, retry::ExponentialBackoff},
 };
 
+use crate::entry::JobNumber;
+
 /// The first and the longest delay before a job that no worker could decode is offered again. A
 /// worker of the new version may be about to start, or may only be busy.
 const UNREADABLE_BACKOFF: ExponentialBackoff =
@@ -15,30 +17,30 @@ const UNREADABLE_BACKOFF: ExponentialBackoff =
 /// The jobs of a queue whose worker was lost or could not decode them. It only contains jobs that
 /// are still in the queue.
 #[derive(Default)]
-pub struct Redeliveries {
-    /// Jobs whose lost worker may still acknowledge them. Each has its *stamp*, a number that tells it from a later job
-    /// with the same id. The leader of replicated queues passes the job's number, and not the stamp of its loan.
-    lost: HashMap<JobId, (Option<u64>, LentJob)>,
+pub(crate) struct Redeliveries {
+    /// Jobs whose lost worker may still acknowledge them. Each has its number, which tells it from a later job with the
+    /// same id.
+    lost: HashMap<JobId, (JobNumber, LentJob)>,
     /// For each job, the number of consecutive times that no worker could decode it.
     unreadable: HashMap<JobId, u32>,
 }
 
 impl Redeliveries {
     /// Records that the worker of a job is lost.
-    pub fn on_lost(&mut self, id: JobId, stamp: Option<u64>, lent: LentJob) {
+    pub(crate) fn on_lost(&mut self, id: JobId, number: JobNumber, lent: LentJob) {
         self.unreadable.remove(&id);
-        self.lost.insert(id, (stamp, lent));
+        self.lost.insert(id, (number, lent));
     }
 
-    /// Removes the entry of a job whose worker was lost, and returns it if its stamp matches.
-    pub fn take_lost(&mut self, id: JobId, stamp: Option<u64>) -> Option<LentJob> {
-        let (lent_stamp, lent) = self.lost.remove(&id)?;
-        (lent_stamp == stamp).then_some(lent)
+    /// Removes the entry of a job whose worker was lost, and returns it if its number matches.
+    pub(crate) fn take_lost(&mut self, id: JobId, number: JobNumber) -> Option<LentJob> {
+        let (lent_number, lent) = self.lost.remove(&id)?;
+        (lent_number == number).then_some(lent)
     }
 
     /// Records that no worker could decode a job. Returns its next delay: exponential backoff with
     /// jitter.
-    pub fn on_unreadable(&mut self, id: JobId) -> Duration {
+    pub(crate) fn on_unreadable(&mut self, id: JobId) -> Duration {
         let times = self.unreadable.entry(id).or_default();
         *times = times.saturating_add(1);
 
@@ -48,7 +50,7 @@ impl Redeliveries {
     }
 
     /// Returns the number of jobs that no worker could decode when they were last offered.
-    pub fn unreadable(&self) -> usize {
+    pub(crate) fn unreadable(&self) -> usize {
         self.unreadable.len()
     }
 
@@ -64,7 +66,7 @@ impl Redeliveries {
     }
 
     /// Forgets jobs that have an outcome, or have left the queue.
-    pub fn forget(&mut self, jobs: &[u128]) {
+    pub(crate) fn forget(&mut self, jobs: &[u128]) {
         // Usually no job has returned, and no id needs to be hashed.
         if self.lost.is_empty() && self.unreadable.is_empty() {
             return;

@@ -1,4 +1,4 @@
-//! What operators ask of the replicated queues: whether there are any, how far their replicas are, exports and imports.
+//! What operators ask of the replicated queues: whether there are any, how far their replicas are, listings and imports.
 //!
 //! A replica is one node's log and state of all queues. A node that has one is a *member* of their Raft
 //! group. A founder is *listed* while it is in the view.
@@ -14,7 +14,6 @@ use crate::{
     JobState, PushOutcome,
     entry::{NewJob, Outcome, Past, PushOptions, Role, millis},
     info::{
-        JobPage,
         exported::ExportedJob,
         listed::{FoundJob, JobList, Listing},
         truncated,
@@ -171,18 +170,6 @@ impl Client {
         }
         match self.query(Query::Find { queue, job }).await? {
             Answer::Found(jobs) => Ok(jobs),
-            _ => Err(ClientError::unexpected()),
-        }
-    }
-
-    /// Lists the next jobs in any state whose numbers follow `after`.
-    pub async fn all_jobs(
-        &self,
-        queue: &Namespace,
-        after: Option<u64>,
-    ) -> Result<JobPage, ClientError> {
-        match self.query(Query::AllJobs { queue: queue.clone(), after }).await? {
-            Answer::AllJobs(page) => Ok(page),
             _ => Err(ClientError::unexpected()),
         }
     }

@@ -18,7 +18,6 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::ClientError;
 use crate::{
-    client::time_limit,
     protocol::{Answer, Query, Request},
     view::tags::{QUEUES_TAG, has_members, members},
 };
@@ -359,4 +358,10 @@ impl LeaderSearch {
             reasons.join("; ")
         ))
     }
+}
+
+/// Returns how long a node that answers heartbeats may take to store `bytes`: one minute, plus the transfer time at
+/// 10 kB/s. After that, its disk is assumed to hang.
+fn time_limit(bytes: u64) -> Duration {
+    Duration::from_secs(60 + bytes / 10_000)
 }

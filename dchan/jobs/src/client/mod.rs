@@ -41,7 +41,7 @@ use self::{
 use crate::{
     JobState, PushOutcome, QueueChange, QueueError, QueueJob, QueueStatus, ScheduleStatus,
     base::content::{self, PART_LEN},
-    entry::{Cursor, JobNumber, Millis, NewJob, Origin, Outcome, Recurring, Settings, Upload},
+    entry::{Cursor, JobNumber, Millis, Origin, Outcome, Recurring, Settings, Upload},
     info::status::{JobEnd, JobStatus},
     options::{
         limits::{Limits, Rate},
@@ -173,17 +173,6 @@ impl Client {
         bound: Option<u64>,
     ) -> Result<(), ClientError> {
         self.submit(queue, Action::SetBound(bound)).await.map(drop)
-    }
-
-    /// Adds a job without options.
-    pub fn push<'a>(
-        &'a self,
-        queue: &'a Namespace,
-        job: NewJob,
-        headers: &'a Headers,
-        message: StoredMessage,
-    ) -> Erased<'a, Result<Outcome, ClientError>> {
-        Erased::new(async move { self.push_with(queue, job.into(), headers, message, false).await })
     }
 
     /// Adds a job. One of up to [`PART_LEN`] bytes joins the next bundle at once, so that its future is small.
@@ -804,10 +793,4 @@ impl From<ClientError> for QueueError {
             error => Self::Refused(error.to_string()),
         }
     }
-}
-
-/// Returns how long a node that answers heartbeats may take to store `bytes`: one minute, plus the
-/// transfer time at 10 kB/s. After that, its disk is assumed to hang.
-pub fn time_limit(bytes: u64) -> Duration {
-    Duration::from_secs(60 + bytes / 10_000)
 }

@@ -12,7 +12,7 @@ const BYTES_PER_CHAR: usize = 8;
 
 /// Extends the start of a job to the job's length with zeros. That keeps the length prefixes in the
 /// value valid. The padding is not shown.
-pub fn padded(mut start: &[u8], len: usize) -> Bytes {
+pub(crate) fn padded(mut start: &[u8], len: usize) -> Bytes {
     if start.len() < len {
         // Text must not end in the middle of a UTF-8 character. So the last character is dropped, whole or not: its
         // first byte, and up to three continuation bytes, which have the form 10xxxxxx.

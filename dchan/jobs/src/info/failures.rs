@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use crate::{QueueJob, base::hash::hash_u64};
 
 /// How many failed jobs are read while the queue is locked.
-pub const FAILURES_PER_PAGE: usize = 512;
+pub(crate) const FAILURES_PER_PAGE: usize = 512;
 /// A report waits for the count of up to this many jobs. More are counted in the background.
 const MAX_AWAITED_JOBS: usize = 20_000;
 /// About how many reasons are sampled.
@@ -35,7 +35,7 @@ static BACKGROUND_TURN: Mutex<()> = Mutex::new(());
 
 /// The last count of the failed jobs of one queue. Clones share it.
 #[derive(Clone, Default)]
-pub struct ReasonCache(Arc<Mutex<Cached>>);
+pub(crate) struct ReasonCache(Arc<Mutex<Cached>>);
 
 #[derive(Default)]
 struct Cached {
@@ -56,32 +56,32 @@ struct Count {
 
 /// A job that has failed for good. If it is retried and fails again, that is another failure.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Failure {
+pub(crate) struct Failure {
     /// The Raft time at which it has failed.
-    pub at: u64,
+    pub(crate) at: u64,
     /// The job's number.
-    pub number: u64,
+    pub(crate) number: u64,
 }
 
 /// Up to [`FAILURES_PER_PAGE`] failed jobs with their reasons, in push order.
-pub type FailurePage = Vec<(Failure, Box<str>)>;
+pub(crate) type FailurePage = Vec<(Failure, Box<str>)>;
 
 /// Changes whenever the failed jobs of a queue do.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub struct FailureVersion {
+pub(crate) struct FailureVersion {
     /// The number of failed jobs.
-    pub jobs: usize,
+    pub(crate) jobs: usize,
     /// A counter of the failures so far.
-    pub failures: u64,
-    /// The last failed job in push order, if `failures` misses the jobs that are imported as failed.
-    pub last: Option<u64>,
+    pub(crate) failures: u64,
+    /// The last failed job in push order, because `failures` misses the jobs that are imported as failed.
+    pub(crate) last: Option<u64>,
 }
 
 impl ReasonCache {
     /// Returns the failed jobs by their reasons, and notes in the `report` how recent that count is. Blocks.
     ///
     /// `read` returns the page from a job's number on. `describe` returns a job unless its failure is over.
-    pub fn rows(
+    pub(crate) fn rows(
         &self,
         report: &mut QueueReport,
         version: FailureVersion,
@@ -126,7 +126,7 @@ impl ReasonCache {
     /// Notes in the `report` the most frequent reason among all delayed jobs, for which a queue has a second cache. Blocks.
     ///
     /// `read` returns a page of these jobs. Those that have never failed have an empty reason.
-    pub fn add_retried(
+    pub(crate) fn add_retried(
         &self,
         report: &mut QueueReport,
         read: impl Fn(u64) -> FailurePage + Send + 'static,

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::{JobState, JobStatus, QueueJob};
 
 /// How many running jobs are shown.
-pub const MAX_SHOWN_RUNNING: usize = 100;
+pub(crate) const MAX_SHOWN_RUNNING: usize = 100;
 /// How far the jobs of a group are counted for a [`JobList`], in each state. Counting holds up commits.
 pub const MAX_COUNTED: usize = 10_000;
 
@@ -73,18 +73,22 @@ pub struct FoundJob {
 }
 
 /// The jobs of a queue that its report describes.
-pub struct Listed {
+pub(crate) struct Listed {
     /// The longest wait of a job that is ready.
-    pub oldest: Option<Duration>,
+    pub(crate) oldest: Option<Duration>,
     /// The jobs that workers have.
-    pub running: Vec<QueueJob>,
+    pub(crate) running: Vec<QueueJob>,
     /// The failed jobs by their reasons, each with its most recent failures.
-    pub failed: Vec<ReasonGroup<QueueJob>>,
+    pub(crate) failed: Vec<ReasonGroup<QueueJob>>,
 }
 
 impl Listed {
     /// Writes the jobs into the report of their queue. `text` returns the excerpt of a job.
-    pub fn add_to(self, report: &mut QueueReport, mut text: impl FnMut(&QueueJob) -> String) {
+    pub(crate) fn add_to(
+        self,
+        report: &mut QueueReport,
+        mut text: impl FnMut(&QueueJob) -> String,
+    ) {
         report.oldest = self.oldest.map(|wait| wait.as_secs_f64());
         report.running = self.running.iter().map(|job| (job.id, text(job))).collect();
         report.failed = failed_reports(self.failed, text);

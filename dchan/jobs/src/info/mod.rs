@@ -21,7 +21,7 @@ use std::{
 use dchan_core::{JobCounts, JobId, Namespace};
 use serde::{Deserialize, Serialize};
 
-use crate::{Priority, options::retry::Retries};
+use crate::Priority;
 
 /// Whether a push added its job or was deduplicated.
 ///
@@ -132,18 +132,6 @@ impl QueueJob {
     }
 }
 
-/// Some jobs of a queue in push order, whatever their states. They are listed at one moment, so that a job cannot be
-/// missed because it changes its state.
-#[derive(Default, Serialize, Deserialize)]
-pub struct JobPage {
-    /// The jobs.
-    pub jobs: Vec<QueueJob>,
-    /// Exceeds the numbers of all jobs that the queue has.
-    pub end: u64,
-    /// The retry options of the jobs that have any, by their numbers.
-    pub retries: Vec<(u64, Retries)>,
-}
-
 /// The status of a queue, as listed by `Node::queues`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -212,6 +200,6 @@ pub enum QueueChange {
 }
 
 /// Truncates the reason of a failure to at most `max_len` bytes, at a character boundary.
-pub fn truncated(reason: &str, max_len: usize) -> &str {
+pub(crate) fn truncated(reason: &str, max_len: usize) -> &str {
     &reason[..reason.floor_char_boundary(max_len)]
 }

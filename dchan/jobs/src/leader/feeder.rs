@@ -454,7 +454,7 @@ impl Feeder {
             id: job.id(),
             attempts,
             loan,
-            lost: lending.redeliveries.take_lost(job.id(), Some(number)),
+            lost: lending.redeliveries.take_lost(job.id(), number),
             content,
             exhausted: why_exhausted(job, attempts, allowed),
         })
@@ -556,7 +556,7 @@ impl Feeder {
             if outcome == JobOutcome::Done
                 && let Some((number, _)) = state.jobs().by_id(self.queue, id)
             {
-                let was_lost = lending.redeliveries.take_lost(id, Some(number)).is_some();
+                let was_lost = lending.redeliveries.take_lost(id, number).is_some();
                 if was_lost {
                     agenda.settle(self.queue, number, None);
                 }
@@ -603,7 +603,7 @@ impl Feeder {
 
         let worker = lent.worker();
         if failure == Failure::Lost {
-            lending.redeliveries.on_lost(id, Some(number), lent);
+            lending.redeliveries.on_lost(id, number, lent);
         }
         if let Some(ended) = agenda.fail_attempt(state, number, &failure) {
             ended.log(&self.leader.node, worker);

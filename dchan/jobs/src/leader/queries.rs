@@ -16,7 +16,6 @@ use crate::{
     JobState, QueueJob, QueueStatus, ScheduleStatus, SubscriptionStatus,
     entry::{JobNumber, Millis, Role},
     info::{
-        JobPage,
         exported::CUT_SHORT,
         status::{JobEnd, JobStatus},
     },
@@ -28,10 +27,6 @@ use crate::{
 
 /// The maximum number of queues or jobs in one answer. A job has up to 8 KiB of text.
 const MAX_LISTED: usize = 250;
-
-/// Why an export is refused during a restore.
-pub(super) const PARTLY_RESTORED: &str =
-    "the queue has only a part of its backup: repeat the restore first";
 
 /// Answers a query. Returns `None` if this member cannot read its files, or has lost its majority while it held the query.
 pub(super) async fn answer(leader: &Arc<Leader>, query: Query) -> Option<Answer> {
@@ -61,13 +56,6 @@ pub(super) async fn answer(leader: &Arc<Leader>, query: Query) -> Option<Answer>
         }
         Query::Read { queue, job, part } => read(leader, &queue, job, part).await?,
         Query::Excerpt { queue, job } => excerpt(leader.clone(), &queue, job).await?,
-        Query::AllJobs { queue, .. } if is_restoring(leader, &queue) => {
-            Answer::Refused(PARTLY_RESTORED.into())
-        }
-        Query::AllJobs { queue, after } => {
-            let page = leader.with(|agenda, state| all_jobs(agenda, state, &queue, after, now));
-            Answer::AllJobs(page)
-        }
         Query::Ends(jobs) => ends(leader, &jobs),
         Query::NextEnds(jobs) => {
             watches::wait_for_any(leader, &jobs).await;
@@ -213,45 +201,6 @@ fn list(
         describe_all(state, numbers, shown, now)
     });
     Answer::Jobs(jobs)
-}
-
-fn is_restoring(leader: &Leader, queue: &Namespace) -> bool {
-    leader
-        .raft
-        .read(|state| state.number_of(queue).is_some_and(|queue| state.is_restoring(queue)))
-}
-
-/// Returns one page of the jobs in all states, for an export.
-fn all_jobs(
-    agenda: &mut Agenda,
-    state: &State,
-    queue: &Namespace,
-    after: Option<JobNumber>,
-    now: Millis,
-) -> JobPage {
-    let Some(queue) = state.number_of(queue) else {
-        return JobPage::default();
-    };
-    let lending = agenda.queues.entry(queue).or_default();
-    let first = after.map_or(0, |after| after.saturating_add(1));
-    let numbers = lending.list(state, queue, &JobState::ALL, first, MAX_LISTED);
-
-    // The page has the retry options of only those jobs that have their own.
-    let retries = numbers
-        .iter()
-        .map(|job| (*job, state.jobs().retries(*job).clone()))
-        .filter(|(_, retries)| *retries != Retries::NONE)
-        .collect();
-
-    let mut jobs = Vec::new();
-    for number in numbers {
-        if let Some(job) = state.jobs().get(number) {
-            let shown = lending.state_of(number, job);
-            jobs.push(describe_for_export(state, number, job, shown, now));
-        }
-    }
-
-    JobPage { jobs, end: state.jobs().end(), retries }
 }
 
 /// Answers with the start of a job as text. Returns `None` if that cannot be read.

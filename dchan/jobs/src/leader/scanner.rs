@@ -110,7 +110,7 @@ fn why_refused(state: &State, request: &PageRequest) -> Option<String> {
         return Some(selection.no_queue());
     };
     if request.purpose == Purpose::Export && state.is_restoring(queue) {
-        return Some(queries::PARTLY_RESTORED.into());
+        return Some("the queue has only a part of its backup: repeat the restore first".into());
     }
 
     // The scan's own changes can end its batch, which may then be forgotten.

@@ -70,15 +70,6 @@ impl Replicated {
             .get()
             .is_some_and(|member| member.group().status().borrow().is_known)
     }
-
-    /// Waits until this node knows that the cluster has replicated queues. Returns `false` if it never will.
-    pub async fn known_here(&self) -> bool {
-        let Some(member) = self.member.get() else {
-            return false;
-        };
-        let mut status = member.group().status();
-        status.wait_for(|status| status.is_known).await.is_ok()
-    }
 }
 
 impl Member {

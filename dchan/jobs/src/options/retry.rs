@@ -46,7 +46,10 @@ impl Retries {
 }
 
 /// Returns the policy for the failed jobs of a queue with these settings.
-pub fn retry_policy(attempts: Option<u32>, backoff: Option<(Duration, Duration)>) -> RetryPolicy {
+pub(crate) fn retry_policy(
+    attempts: Option<u32>,
+    backoff: Option<(Duration, Duration)>,
+) -> RetryPolicy {
     let (first, longest) = backoff.unwrap_or(DEFAULT_BACKOFF);
     RetryPolicy {
         attempts: attempts.unwrap_or(RetryPolicy::MAX_ATTEMPTS),

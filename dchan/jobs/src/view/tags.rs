@@ -6,48 +6,18 @@ use dchan_core::{
 };
 use dchan_raft::internal::MEMBER_TAG;
 use dchan_report::internal::NAME_TAG;
-use imbl::{OrdMap, ordmap::DiffItem};
 
 /// The tag of nodes that have a data directory. Its value means nothing.
 pub const QUEUES_TAG: &str = "dchan.queues";
 
 /// Iterates over the nodes that the view shows with a replica of the replicated queues.
-pub fn members(view: &View) -> impl Iterator<Item = (&NodeId, &NodeEntry)> {
-    view.nodes.iter().filter(|(_, entry)| is_member(entry))
+pub(crate) fn members(view: &View) -> impl Iterator<Item = (&NodeId, &NodeEntry)> {
+    view.nodes.iter().filter(|(_, entry)| entry.tags.contains_key(MEMBER_TAG))
 }
 
 /// Returns whether the view shows a node with a replica of replicated queues.
 pub(crate) fn has_members(node: &Node) -> bool {
     members(&node.view().borrow()).next().is_some()
-}
-
-/// Waits until the view shows a node with a replica of replicated queues. Returns `false` if the membership ends before.
-pub async fn wait_for_members(node: &Node) -> bool {
-    let mut views = node.view();
-    let mut searched = OrdMap::new();
-    loop {
-        // Each view is searched only where it differs from the one before.
-        let nodes = views.borrow_and_update().nodes.clone();
-        if searched.diff(&nodes).any(adds_member) {
-            return true;
-        }
-        searched = nodes;
-
-        if views.changed().await.is_err() {
-            return false;
-        }
-    }
-}
-
-fn adds_member(change: DiffItem<'_, '_, NodeId, NodeEntry>) -> bool {
-    match change {
-        DiffItem::Add(_, entry) | DiffItem::Update { new: (_, entry), .. } => is_member(entry),
-        DiffItem::Remove(..) => false,
-    }
-}
-
-fn is_member(entry: &NodeEntry) -> bool {
-    entry.tags.contains_key(MEMBER_TAG)
 }
 
 /// Returns how people know the node `id`. One that has left the view of `node` has no name any more.

@@ -163,8 +163,8 @@ async fn the_export_of_a_running_last_attempt_is_a_failed_job() {
     queue.push(0).await.unwrap();
     queue.push(1).attempts(1).await.unwrap();
     let _running = [next(&mut worker).await, next(&mut worker).await];
-    let page = node.replicated().client().all_jobs(queue.name(), None).await.unwrap();
-    let states = Vec::from_iter(page.jobs.iter().map(|job| job.state));
+    let jobs = export(&node, &queue).await.unwrap();
+    let states = Vec::from_iter(jobs.iter().map(|job| job.state));
     assert_eq!(states, [JobState::Running, JobState::Failed]);
 }
 

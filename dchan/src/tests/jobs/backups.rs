@@ -292,7 +292,7 @@ async fn large_jobs_arrive_once_although_leaders_die_and_the_restore_is_repeated
             .contains("being restored")
     );
     assert!(queue.resume().await.is_err());
-    assert!(node.replicated().client().all_jobs(queue.name(), None).await.is_err());
+    assert!(export(&node, &queue).await.is_err());
     assert!(node.resume_restored().await.is_err());
     assert!(node.backup(&file).await.is_err());
     assert!(

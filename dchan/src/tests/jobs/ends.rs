@@ -92,8 +92,7 @@ async fn a_cancelled_job_is_gone_for_everybody_while_its_worker_stops_it() {
     assert_eq!(queue.counts().await, Ok(Default::default()));
     assert_eq!(queue.group("a").counts().await, Ok(Default::default()));
     assert_eq!(queue.jobs(JobState::Running, None, 9).await, Ok(Vec::new()));
-    let page = node.replicated().client().all_jobs(queue.name(), None).await.unwrap();
-    assert_eq!(page.jobs, []);
+    assert!(export(&node, &queue).await.unwrap().is_empty());
 
     // Its key goes to one of two pushes in the same entry.
     let began = Instant::now();

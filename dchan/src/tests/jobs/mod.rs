@@ -31,6 +31,7 @@ mod without_faults;
 use std::time::Duration;
 
 use dchan_core::{Job, Worker};
+use dchan_jobs::internal::{ClientError, ExportedJob, Scan, Selection};
 use dchan_test_support::Wait;
 use tokio::time::timeout;
 
@@ -79,4 +80,17 @@ async fn leader(cluster: &Cluster, queue: &ReplicatedQueue<u32>) -> usize {
 async fn reaches(queue: &ReplicatedQueue<u32>, id: dchan_core::JobId, status: JobStatus) {
     let has_it = async || queue.state(id).await.unwrap() == status;
     Wait::at_most(LONG).until_async(&format!("the job is {status:?}"), has_it).await;
+}
+
+/// Returns the jobs that an export of a queue has.
+async fn export(
+    node: &Node,
+    queue: &ReplicatedQueue<u32>,
+) -> Result<Vec<ExportedJob>, ClientError> {
+    let mut scan = Scan::new(node.replicated().client(), Selection::new(queue.name().clone()));
+    let mut jobs = Vec::new();
+    while !scan.is_over() {
+        jobs.extend(scan.export_next().await?.into_iter().map(Result::unwrap));
+    }
+    Ok(jobs)
 }
