@@ -100,7 +100,7 @@ impl ReasonCache {
             report.failed_age = NEVER_COUNTED;
             return Vec::new();
         };
-        report.failed_until = Some(count.until);
+        report.failed_until = count.until;
         if count.version != Some(version) {
             report.failed_age = count.began.elapsed().as_secs_f64();
         }

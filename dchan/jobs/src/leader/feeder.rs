@@ -446,7 +446,7 @@ impl Feeder {
             fence: self.leader.term.fence(),
             stamp: job.stamp(number),
             may_have_run: job.misses > 0,
-            attempt: Some(Box::new(attempt)),
+            attempt: Box::new(attempt),
         };
 
         Ok(Delivery {

@@ -376,7 +376,6 @@ fn counts(agenda: &mut Agenda, state: &State, number: QueueNumber) -> Option<See
         name: queue.name.as_str().into(),
         counts: lending.counts(state, number),
         is_paused: queue.is_paused,
-        is_replicated: true,
         mean_runtime,
         sought: lending.count_sought(state),
         crash_loop: lending.crashes.review(state),

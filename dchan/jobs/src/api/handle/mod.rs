@@ -289,7 +289,7 @@ impl<T> ReplicatedQueue<T> {
             return Ok(None);
         };
 
-        match self.node.read_stored(&self.name, &message) {
+        match message.read() {
             Ok(job) => Ok(Some(job)),
             Err(mismatch) => Err(QueueError::Unreadable(mismatch.to_string())),
         }
