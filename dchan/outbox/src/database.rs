@@ -62,7 +62,8 @@ pub(crate) struct Turn {
     pub(crate) may_keep_rows: bool,
     /// The outbox is no view or foreign table.
     is_table: bool,
-    /// A table that dchan 0.6 has created lacks this column. A migration can add it at any time, but not during a transaction.
+    /// A table that dchan 0.6 has created lacks this column. A migration can add it at any time, but not during a
+    /// transaction.
     has_until_begun: bool,
 }
 

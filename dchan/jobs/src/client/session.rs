@@ -92,8 +92,8 @@ struct Bundle {
     callers: Vec<Caller>,
     /// When the newest of the commands was submitted.
     newest: Instant,
-    /// Whether it can be in flight together with others. That holds for pushes, because the leader never defers those,
-    /// unless they can wait for room.
+    /// Whether it can be in flight together with others. That holds for pushes, which the leader never defers. It does
+    /// not hold for those that can wait for room.
     can_overlap: bool,
 }
 

@@ -25,9 +25,9 @@ use crate::{
 ///
 /// # Errors
 ///
-/// [`QueueError::Refused`] means that nothing has changed, because a text is empty, no age fits, the queue or the batch is unknown, or
-/// the change is not for jobs in the selected state. A change that fails partway returns [`QueueError::Unconfirmed`] with
-/// the number of jobs so far, and is safe to repeat.
+/// [`QueueError::Refused`] means that nothing has changed, because a text is empty, no age fits, the queue or the batch is
+/// unknown, or the change is not for jobs in the selected state. A change that fails partway returns
+/// [`QueueError::Unconfirmed`] with the number of jobs so far, and is safe to repeat.
 ///
 /// # Cancel safety
 ///
