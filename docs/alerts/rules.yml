@@ -66,14 +66,6 @@ groups:
 
   - name: dchan-queues
     rules:
-      - alert: DchanQueueFaulty
-        expr: dchan_faulty_queues > 0
-        for: 1m
-        labels: {severity: critical}
-        annotations:
-          summary: "The queue {{ or $labels.exported_namespace $labels.namespace }} on {{ $labels.instance }} is damaged or cannot be opened."
-          description: "The log of that node names the cause. dchan salvage recovers the readable jobs of a damaged queue."
-
       - alert: DchanPushesFailing
         expr: increase(dchan_pushes_failed_total[5m]) > 0
         labels: {severity: critical}

@@ -118,18 +118,6 @@ tests:
 
   - interval: 1m
     input_series:
-      - {series: 'dchan_faulty_queues{instance="a",namespace="mails"}', values: 1x60}
-    alert_rule_test:
-      - eval_time: 30m
-        alertname: DchanQueueFaulty
-        exp_alerts:
-          - exp_labels: {severity: critical, instance: a, namespace: mails}
-            exp_annotations:
-              summary: "The queue mails on a is damaged or cannot be opened."
-              description: "The log of that node names the cause. dchan salvage recovers the readable jobs of a damaged queue."
-
-  - interval: 1m
-    input_series:
       - {series: 'dchan_pushes_failed_total{instance="a",namespace="mails"}', values: 0+1x60}
       - {series: 'dchan_pushes_failed_total{instance="b",namespace="mails"}', values: 5x60}
     alert_rule_test:

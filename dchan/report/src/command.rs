@@ -10,7 +10,6 @@ static CURRENT: Mutex<Option<CommandReport>> = Mutex::new(None);
 
 /// A command that gets no jobs or calls, because it has not run for long enough. This is part of the wire format.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
 pub struct CommandReport {
     /// The channel or service for which the command runs.
     pub name: String,

@@ -1,10 +1,10 @@
-//! What decides the next jobs of a replicated queue, in its leader's report and in a snapshot.
+//! What decides the next jobs of a queue, in its leader's report and in a snapshot.
 
 use serde::{Deserialize, Serialize};
 
 use crate::job_row::JobRow;
 
-/// The limits, priorities, groups, schedules and subscriptions of a replicated queue. Empty for any other channel.
+/// The limits, priorities, groups, schedules and subscriptions of a queue. Empty for any other channel.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]

@@ -12,9 +12,8 @@ pub use crate::{
     reasons::{ReasonGroup, are_reasons_alike, group_reasons, reason_contains, reason_matches},
     report::{
         CopyReport, CrashLoopReport, FailedJob, FailedReport, FailureReport, LeaderReport,
-        LinkReport, LossReport, PositionalReport, QueueReport, ReceiverReport, ReplicaReport,
-        Report, STUCK_MOVE, SeenQueue, SendersReport, ServerReport, ShortageReport, StallReport,
-        WorkerReport, wall_clock,
+        LinkReport, LossReport, QueueReport, ReceiverReport, ReplicaReport, Report, SeenQueue,
+        SendersReport, ServerReport, ShortageReport, StallReport, WorkerReport, wall_clock,
     },
     tags::NAME_TAG,
 };

@@ -18,6 +18,13 @@ pub struct MoveReport {
     pub obstacle: Option<Obstacle>,
 }
 
+impl MoveReport {
+    /// Returns whether all jobs have moved, so that only the pause is left to report.
+    pub fn is_over(&self) -> bool {
+        self.left == Some(0) && self.obstacle.is_none()
+    }
+}
+
 /// Why the jobs of a local queue stay on their disk. Each text is the cause, without the way out.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Obstacle {

@@ -77,8 +77,7 @@ impl<T: Ord> ReasonCounter<T> {
 
     /// Returns all rows of the `most` largest families, the largest row first.
     ///
-    /// No family is cut short. Its rows may be merged with those of other nodes, and the merged text must not match
-    /// jobs that no node has counted.
+    /// No family is cut short, so that a rare code is shown beside the frequent ones.
     pub fn into_rows(self, most: usize) -> Vec<ReasonGroup<T>> {
         let mut families: Vec<_> = self.families.into_values().collect();
         families.sort_by_key(|family| Reverse(family.count()));

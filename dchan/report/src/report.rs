@@ -7,12 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::{command::CommandReport, copies::CopyRow, dispatch::Dispatch, moves::MoveReport};
 
-/// The prefix of the fault of a local queue that is intact, but whose jobs cannot move into the replicated queue.
-pub const STUCK_MOVE: &str = "its jobs cannot move into the replicated queue: ";
-
-/// The status of one node. Nodes of all versions ask each other, so fields may be added, but never renamed or removed.
+/// The status of one node.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
 pub struct Report {
     pub version: String,
     /// In seconds.
@@ -26,17 +22,17 @@ pub struct Report {
     pub receivers: Vec<ReceiverReport>,
     pub workers: Vec<WorkerReport>,
     pub servers: Vec<ServerReport>,
+    /// Empty unless the node leads the queues.
     pub queues: Vec<QueueReport>,
-    /// The queues that are damaged or cannot be opened, each with the reason.
-    pub queue_faults: Vec<(String, String)>,
-    /// The local queues of earlier releases that are still in the data directory.
+    /// Some of the local queues that are still in the data directory.
     pub moves: Vec<MoveReport>,
+    /// The number of further local queues that still have jobs.
+    pub unlisted_moves: usize,
     pub stalls: Vec<StallReport>,
     /// The relays that have recently slowed down the node's broadcasts: the channel, and the relay's address.
     pub slow_relays: Vec<(String, String)>,
-    pub positional: Vec<PositionalReport>,
     pub losses: Vec<LossReport>,
-    /// The node's wall clock, in seconds since 1970. Release 0.3 does not tell.
+    /// The node's wall clock, in seconds since 1970. `None` if it shows an earlier time.
     pub wall_clock: Option<f64>,
     /// The node's settings name it as a founder, but the cluster has fewer founders, and the node is not one of them.
     pub lacks_vote: bool,
@@ -51,17 +47,16 @@ pub struct Report {
     pub is_set_aside_unknown: bool,
     /// The founders that are not in the view, each with the seconds since this node has noticed that.
     pub founders_down: Vec<(NodeId, f64)>,
-    /// `None` if the node has no certificates, or is of release 0.6 or earlier.
+    /// `None` if the node has no certificates.
     pub certificates: Option<Expiries>,
     /// The number of channels that `senders` or `receivers` sums under the name `*`, whichever is higher.
     pub summed_channels: usize,
-    /// The command of `dchan work` or `dchan serve`, while it gets no jobs or calls. Releases up to 0.7 do not tell.
+    /// The command of `dchan work` or `dchan serve`, while it gets no jobs or calls.
     pub command: Option<CommandReport>,
 }
 
 /// A node's part in the replicated queues.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
 pub struct ReplicaReport {
     pub has_copy: bool,
     /// Why the node's copy does not take part in the replication.
@@ -80,7 +75,6 @@ pub struct ReplicaReport {
 
 /// What only the leader of the replicated queues knows.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
 pub struct LeaderReport {
     pub copies: Vec<CopyRow>,
     /// The founders that run, but whose copies have been neither in step nor making progress for 20 s.
@@ -103,7 +97,6 @@ pub struct LeaderReport {
 
 /// The founders' memory or disks, when they get short.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
 pub struct ShortageReport {
     /// Whether some pushes are refused already.
     pub is_refusing: bool,
@@ -117,7 +110,6 @@ pub struct ShortageReport {
 
 /// A process that the node refuses, because a node of the view has the same identity.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
 pub struct CopyReport {
     /// The address of the refused process.
     pub addr: String,
@@ -127,7 +119,6 @@ pub struct CopyReport {
 
 /// A node that was removed from the view because it fell silent.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
 pub struct LossReport {
     pub node: NodeId,
     pub addr: String,
@@ -135,13 +126,12 @@ pub struct LossReport {
     pub age: f64,
     /// The node's name. Empty if it had none.
     pub name: String,
-    /// Some of the channels and queues that it received from. Release 0.7 reports none.
+    /// Some of the channels and queues that it received from.
     pub channels: Vec<String>,
 }
 
 /// A receiver that holds up broadcasts of the node.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
 pub struct StallReport {
     pub channel: String,
     /// The address of the receiver's node.
@@ -150,22 +140,8 @@ pub struct StallReport {
     pub time: f64,
 }
 
-/// A type whose fields the node has matched by their position.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub struct PositionalReport {
-    /// The channel or service. Empty for private channels.
-    pub name: String,
-    pub is_service: bool,
-    /// The fields on both sides.
-    pub description: String,
-    /// The time since the last such message, in seconds.
-    pub age: f64,
-}
-
 /// The connection to another node.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
 pub struct LinkReport {
     pub node: NodeId,
     pub is_up: bool,
@@ -175,8 +151,8 @@ pub struct LinkReport {
     pub round_trip: Option<f64>,
     /// How often the connection was cut in the last hour.
     pub cuts: u64,
-    /// Whether the reporting node is trying to reach the silent peer. Release 0.3 does not tell.
-    pub is_awaited: Option<bool>,
+    /// Whether the reporting node is trying to reach the silent peer.
+    pub is_awaited: bool,
     /// A direct connection has broken, and another node relays the new one.
     pub is_detoured: bool,
     /// Many recent round trips took far longer than the fastest one, as they do on a network that keeps failing
@@ -186,7 +162,6 @@ pub struct LinkReport {
 
 /// All senders of a channel, or all clients of a service, on one node.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
 pub struct SendersReport {
     pub name: String,
     pub is_service: bool,
@@ -204,7 +179,6 @@ pub struct SendersReport {
 
 /// A plain receiver.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
 pub struct ReceiverReport {
     pub channel: String,
     /// The messages that the receiver has taken in the last minute.
@@ -213,7 +187,6 @@ pub struct ReceiverReport {
 
 /// One worker of a channel or queue.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
 pub struct WorkerReport {
     pub channel: String,
     /// The number of slots, which is the concurrency limit.
@@ -230,13 +203,12 @@ pub struct WorkerReport {
     pub last_failure: String,
     /// Why a recent job could not be decoded as the worker's type.
     pub unreadable: Option<String>,
-    /// The worker's last failed attempts, oldest first. Release 0.3 reports none.
+    /// The worker's last failed attempts, oldest first.
     pub failures: Vec<FailureReport>,
 }
 
 /// An attempt that has failed at a worker.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
 pub struct FailureReport {
     pub job: Option<JobId>,
     /// `None` if the worker has completed a job since.
@@ -247,7 +219,6 @@ pub struct FailureReport {
 
 /// One server of a service.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
 pub struct ServerReport {
     pub service: String,
     /// The number of slots, which is the concurrency limit.
@@ -263,9 +234,8 @@ pub struct ServerReport {
     pub past: Vec<u64>,
 }
 
-/// A queue on the disk of a node, or a replicated queue that the node leads.
+/// A queue, as its leader sees it.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
 pub struct QueueReport {
     pub name: String,
     pub counts: JobCounts,
@@ -278,8 +248,6 @@ pub struct QueueReport {
     pub past: Vec<u64>,
     /// The age of the job that waits longest, in seconds.
     pub oldest: Option<f64>,
-    /// Why the queue accepts no jobs.
-    pub refusal: Option<String>,
     /// Running jobs, each with the start of its payload.
     pub running: Vec<(JobId, String)>,
     /// The failed jobs by their reasons.
@@ -288,22 +256,18 @@ pub struct QueueReport {
     pub retried: Option<(String, usize)>,
     /// How many jobs no worker could read at their last attempt.
     pub unreadable: usize,
-    pub is_replicated: bool,
-    /// Whether this is a local queue whose jobs have copies on other keepers.
-    pub has_copies: bool,
     pub dispatch: Dispatch,
-    /// The jobs that were completed in each minute of the last hour. Releases before 0.6 do not tell.
-    pub past_done: Option<Vec<u64>>,
+    /// The jobs that were completed in each minute of the last hour.
+    pub past_done: Vec<u64>,
     /// The same for the jobs that have failed permanently.
-    pub past_failed: Option<Vec<u64>>,
-    /// The last failure that `failed` counts, by the queue's own order of failures. Releases up to 0.6 do not tell, and
-    /// count only some of the jobs.
-    pub failed_until: Option<u64>,
+    pub past_failed: Vec<u64>,
+    /// The last failure that `failed` counts, by the queue's own order of failures.
+    pub failed_until: u64,
     /// The age of `failed` in seconds, or 0 if it is up to date. It is `f64::MAX` until the first count has ended.
     pub failed_age: f64,
     /// The same for `retried`.
     pub retried_age: f64,
-    /// The average duration of an attempt, in seconds. Only a leader of a release after 0.6 tells this and the rest.
+    /// The average duration of an attempt, in seconds. `None` until this leader has seen one end.
     pub mean_runtime: Option<f64>,
     /// The seconds for which all running jobs have been running.
     pub shortest_runtime: Option<f64>,
@@ -316,7 +280,6 @@ pub struct QueueReport {
 
 /// The workers of a queue keep dying while they have jobs.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
 pub struct CrashLoopReport {
     /// A lower bound for the number of crashes.
     pub crashes: usize,
@@ -324,7 +287,7 @@ pub struct CrashLoopReport {
     pub suspects: Vec<JobId>,
 }
 
-/// A queue on disk, with counters since it was opened.
+/// A queue, with the counters of its present leader.
 pub struct SeenQueue {
     pub report: QueueReport,
     pub pushed: u64,
@@ -333,7 +296,6 @@ pub struct SeenQueue {
 
 /// Failed jobs with the same reason.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
 pub struct FailedReport {
     pub reason: String,
     pub count: usize,

@@ -1,4 +1,4 @@
-//! Answers the page's questions about the jobs of replicated queues. Only the page reads this JSON.
+//! Answers the page's questions about the jobs of queues. Only the page reads this JSON.
 
 use dchan_core::{JobId, Namespace, Node, internal::environment};
 use dchan_jobs::internal::{Client, FoundJob, Listing, MAX_COUNTED, start_of};
@@ -64,7 +64,7 @@ async fn list(overview: &Overview, mut params: Params) -> Result<Value, Problem>
     // The jobs of a group are counted only up to a limit, which the page needs to know.
     let counted_up_to = listing.group.as_ref().map(|_| MAX_COUNTED);
     let Some(list) = overview.client().browse(listing).await? else {
-        return Err(Problem::new(StatusCode::NOT_FOUND, "there is no such replicated queue"));
+        return Err(Problem::new(StatusCode::NOT_FOUND, "there is no such queue"));
     };
 
     let jobs = describe_views(overview.node(), &list.jobs).await;

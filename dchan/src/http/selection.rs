@@ -3,7 +3,7 @@
 //! Each request takes one short *step* of a scan, and answers with the bookmark `next`, which the page sends back as
 //! `from`. The server keeps nothing in between, so a scan ends with its tab, and any node can take the next step.
 //!
-//! No condition is ever ignored: an unknown parameter is refused, and nodes of earlier releases lack these routes.
+//! No condition is ever ignored: an unknown parameter is refused.
 
 use std::time::Duration;
 

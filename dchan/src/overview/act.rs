@@ -1,93 +1,52 @@
 //! Applies the actions of `dchan top` and the web page to queues, jobs, groups and schedules.
-//!
-//! A *replicated* queue is stored by the founders together, and changed through their leader by `Client`. A *local*
-//! queue lies on the disk of one node, and is changed there. One name can stand for a replicated queue and for local
-//! queues on several nodes.
 
 use super::{ActError, Action, Overview};
 
 #[cfg(feature = "queue")]
 mod queues {
-    use dchan_core::{JobId, Namespace, Node, NodeId};
+    use dchan_core::{JobId, Namespace};
     use dchan_jobs::{
-        JobStatus, PushOutcome, QueueChange, QueueError,
-        internal::{Change, Client, ClientError, Condition, ReasonChange, Scan, Selection},
+        JobStatus, PushOutcome, QueueChange,
+        internal::{Change, Client, ClientError, Condition, Scan, Selection},
     };
-    use dchan_local_queue::{
-        QueueAt,
-        internal::{change_everywhere, change_reason_at, nodes_with_queues},
-    };
-    use futures::future::join_all;
 
     use super::*;
-    use crate::overview::{Act, reasons::Share};
+    use crate::overview::{Act, reasons::Cursor};
 
-    /// Makes a change on all nodes that have the queue. Returns the confirmation for the user.
+    /// Has the leader of the queues make a change. Returns the confirmation for the user.
     pub(in crate::overview) async fn act(
         overview: &Overview,
         action: &Action,
     ) -> Result<String, ActError> {
-        let no_queue = || ActError::NotFound(format!("there is no queue {}", action.channel));
-        let queue = Namespace::new(&action.channel).map_err(|_| no_queue())?;
-        let node = &overview.node;
+        let queue = Namespace::new(&action.channel).map_err(|_| no_queue(action))?;
         let client = overview.client();
 
-        if matches!(action.act, Act::RetryShown | Act::DiscardShown) || action.cursor.is_some() {
-            return change_shown(overview, &queue, action).await;
+        // A cluster that has never had a queue has no leader to ask.
+        let is_in_use = client.is_in_use().await.map_err(no_answer)?;
+        if !is_in_use || client.status(&queue).await.map_err(no_answer)?.is_none() {
+            return Err(no_queue(action));
         }
 
-        // These actions exist only for replicated queues.
+        if matches!(action.act, Act::RetryShown | Act::DiscardShown) || action.cursor.is_some() {
+            return change_shown(client, &queue, action).await;
+        }
         if let Some(name) = &action.schedule {
             return change_schedule(client, &queue, name, action.act).await;
         }
         if let Some(group) = &action.group {
             return change_group(client, &queue, group, action).await;
         }
-        if action.act == Act::Cancel {
-            return cancel(client, &queue, action).await;
-        }
-        if action.act == Act::RunNow {
-            return run_now(client, &queue, action).await;
-        }
 
-        // The other actions apply to local queues, too. The queue must exist, because a pause would create it.
-        let change = queue_change(action)?;
-        // This tells whether the cluster has ever had any replicated queue. Unlike `status`, it needs no leader.
-        let is_in_use = client.is_in_use().await;
-        let is_replicated =
-            is_in_use == Ok(true) && client.status(&queue).await.map_err(no_answer)?.is_some();
-        if !is_replicated {
-            let nodes = nodes_with_queues(node).into_iter();
-            let answers = join_all(nodes.map(|at| may_have_queue(node, at, &queue))).await;
-            if !answers.contains(&true) {
-                return Err(match is_in_use {
-                    Ok(_) => no_queue(),
-                    // A replicated queue with this name may exist.
-                    Err(error) => no_answer(error),
-                });
-            }
+        match action.act {
+            Act::Cancel => cancel(client, &queue, action).await,
+            Act::RunNow => run_now(client, &queue, action).await,
+            _ => change_queue(client, &queue, action).await,
         }
-
-        let changes = change_everywhere(node, client, &queue, &change).await;
-        let mut changed = 0;
-        let mut note = "";
-        for (at, made) in changes.nodes {
-            match made {
-                Ok(jobs) => changed += jobs,
-                // A replicated queue must be usable while a node is down.
-                Err(QueueError::NoAnswer(_)) if changes.is_replicated => {
-                    note = " A node did not answer, so any own queue of that node is unchanged.";
-                }
-                Err(error) => return Err(ActError::NoAnswer(format!("node {at}: {error}"))),
-            }
-        }
-
-        Ok(confirmation(action, changed)? + note)
     }
 
     /// Makes a change that is limited to what the user has seen. It refuses any field that it would have to ignore.
     async fn change_shown(
-        overview: &Overview,
+        client: &Client,
         queue: &Namespace,
         action: &Action,
     ) -> Result<String, ActError> {
@@ -98,100 +57,41 @@ mod queues {
 
         match (&action.reason, &action.cursor) {
             (Some(reason), Some(cursor)) if !has_other_target => {
-                change_reason(overview, queue, action.act, reason, cursor).await
+                change_reason(client, queue, action.act, reason, cursor).await
             }
             _ => Err(ActError::NotFound("expected only `reason` with `cursor`".into())),
         }
     }
 
-    /// Has each queue that has contributed to a row change its share.
+    /// Retries or discards the jobs that a row has counted.
     async fn change_reason(
-        overview: &Overview,
+        client: &Client,
         queue: &Namespace,
         act: Act,
         reason: &str,
         cursor: &str,
     ) -> Result<String, ActError> {
-        let done = match act {
-            Act::RetryShown => "requeued",
-            Act::DiscardShown => "discarded",
+        let (change, done) = match act {
+            Act::RetryShown => (Change::Retry, "requeued"),
+            Act::DiscardShown => (Change::Discard, "discarded"),
             _ => {
                 return Err(ActError::NotFound(
                     "a cursor needs `retry-shown` or `discard-shown`".into(),
                 ));
             }
         };
-
-        // All shares are checked first, so that a refusal changes nothing.
-        let mut changes = Vec::new();
-        for line in cursor.split('\n') {
-            let Some(share) = Share::parse(line) else {
-                return Err(ActError::NotFound("the cursor is invalid".into()));
-            };
-            let Some(until) = share.until else {
-                return Err(ActError::NoAnswer(format!(
-                    "dchan 0.6 cannot limit a change to the jobs that were shown: upgrade {}",
-                    share.node
-                )));
-            };
-
-            let discards = act == Act::DiscardShown;
-            let change = ReasonChange { discards, reason: reason.into(), until, most: share.count };
-            changes.push(change_share(overview, queue, share, change));
-        }
-
-        let mut changed = 0;
-        let mut errors = Vec::new();
-        for result in join_all(changes).await {
-            match result {
-                Ok(jobs) => changed += jobs,
-                Err(error) => errors.push(error),
-            }
-        }
-
-        let summary = format!("{} {done}", count_jobs(changed));
-        match (changed, &errors[..]) {
-            (0, []) => {
-                Err(ActError::NotFound("these jobs are retried or discarded already".into()))
-            }
-            (_, []) => Ok(format!("{summary}.")),
-            (0, _) => Err(ActError::NoAnswer(errors.join("; "))),
-            _ => Err(ActError::NoAnswer(format!("{summary}, but {}", errors.join("; ")))),
-        }
-    }
-
-    async fn change_share(
-        overview: &Overview,
-        queue: &Namespace,
-        share: Share<'_>,
-        change: ReasonChange,
-    ) -> Result<usize, String> {
-        if share.is_replicated {
-            let ReasonChange { discards, reason, until, most } = change;
-            let selection = Selection::new(queue.clone()).and(Condition::Counted { reason, until });
-            let change = if discards { Change::Discard } else { Change::Retry };
-
-            let mut scan = Scan::new(overview.client(), selection).at_most(most);
-            return scan.change_all(change).await.map_err(|error| error.to_string());
-        }
-
-        let view = overview.node.view().borrow().clone();
-        let found = view.nodes.iter().find(|(_, entry)| entry.addr.as_str() == share.node);
-        let Some((&at, _)) = found else {
-            return Err(format!("node {} has left the cluster", share.node));
+        let Some(Cursor { count, until }) = Cursor::parse(cursor) else {
+            return Err(ActError::NotFound("the cursor is invalid".into()));
         };
 
-        let changed = change_reason_at(&overview.node, at, queue, change).await;
-        changed.map_err(|error| format!("node {}: {error}", share.node))
-    }
-
-    /// Returns whether the node `at` has the queue, or fails to tell.
-    async fn may_have_queue(node: &Node, at: NodeId, queue: &Namespace) -> bool {
-        let queues = QueueAt::new(node, at).try_status().await;
-        match queues {
-            Ok(queues) => queues.iter().any(|status| status.name == *queue),
-            Err(_) => true,
+        let counted = Condition::Counted { reason: reason.into(), until };
+        let selection = Selection::new(queue.clone()).and(counted);
+        let mut scan = Scan::new(client, selection).at_most(count);
+        let changed = scan.change_all(change).await.map_err(no_answer)?;
+        if changed == 0 {
+            return Err(ActError::NotFound("these jobs are retried or discarded already".into()));
         }
+        Ok(format!("{} {done}.", count_jobs(changed)))
     }
 
     async fn change_schedule(
@@ -200,8 +100,6 @@ mod queues {
         name: &str,
         act: Act,
     ) -> Result<String, ActError> {
-        check_replicated(client, queue).await?;
-
         let confirmation = match act {
             Act::PauseSchedule => {
                 let exists =
@@ -236,7 +134,6 @@ mod queues {
         if action.id.is_some() || action.reason.is_some() {
             return Err(ActError::NotFound("expected jobs or a group, not both".into()));
         }
-        check_replicated(client, queue).await?;
 
         let (changed, done) = match action.act {
             Act::Cancel => (client.cancel_group(queue, group).await, "cancelled"),
@@ -247,27 +144,12 @@ mod queues {
         Ok(format!("{} {done}.", count_jobs(changed)))
     }
 
-    async fn check_replicated(client: &Client, queue: &Namespace) -> Result<(), ActError> {
-        if client.is_in_use().await.map_err(no_answer)?
-            && client.status(queue).await.map_err(no_answer)?.is_some()
-        {
-            return Ok(());
-        }
-        Err(ActError::NotFound(format!("there is no replicated queue {}", queue.as_str())))
-    }
-
     async fn cancel(
         client: &Client,
         queue: &Namespace,
         action: &Action,
     ) -> Result<String, ActError> {
         let job = single_job(action)?;
-        if !client.is_in_use().await.map_err(no_answer)? {
-            return Err(ActError::NotFound(
-                "only jobs of replicated queues can be cancelled".into(),
-            ));
-        }
-
         match client.cancel(queue, job).await.map_err(no_answer)? {
             JobStatus::Running => Ok("The worker is told to stop the job.".into()),
             JobStatus::Cancelled => Ok("Job cancelled.".into()),
@@ -288,6 +170,17 @@ mod queues {
             Err(ActError::NotFound(
                 "no such delayed job: it may have begun already, or wait for a batch".into(),
             ))
+        }
+    }
+
+    async fn change_queue(
+        client: &Client,
+        queue: &Namespace,
+        action: &Action,
+    ) -> Result<String, ActError> {
+        match client.change(queue, queue_change(action)?).await.map_err(no_answer)? {
+            Some(changed) => confirmation(action, changed),
+            None => Err(no_queue(action)),
         }
     }
 
@@ -356,7 +249,11 @@ pub(super) use queues::act;
 
 /// Without queues there is nothing to change.
 #[cfg(not(feature = "queue"))]
-#[expect(clippy::unused_async, reason = "with queues, it waits for nodes")]
+#[expect(clippy::unused_async, reason = "with queues, it waits for their leader")]
 pub(super) async fn act(_overview: &Overview, action: &Action) -> Result<String, ActError> {
-    Err(ActError::NotFound(format!("there is no queue {}", action.channel)))
+    Err(no_queue(action))
+}
+
+fn no_queue(action: &Action) -> ActError {
+    ActError::NotFound(format!("there is no queue {}", action.channel))
 }

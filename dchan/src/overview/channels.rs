@@ -1,7 +1,7 @@
 //! Builds the rows of the table of channels and queues.
 //!
-//! A row adds up the *parts* of a channel: what each node reports about its senders, receivers, workers and queues with
-//! that name. `places` is a worker's number of slots, and 0 marks a plain receiver. `past` is a history with one value
+//! A row adds up the *parts* of a channel: what each node reports about its senders, receivers and workers, and the
+//! queue with that name. `places` is a worker's number of slots, and 0 marks a plain receiver. `past` is a history with one value
 //! for each minute.
 
 use std::collections::BTreeMap;
@@ -48,16 +48,15 @@ pub(super) fn row(name: &str, parts: &ChannelParts<'_>) -> ChannelRow {
         ..ChannelRow::default()
     };
 
-    if parts.queues.is_empty() {
-        row
-    } else {
-        with_queues(row, &parts.queues)
+    match parts.queue {
+        Some(queue) => with_queue(row, queue),
+        None => row,
     }
 }
 
 /// The workers and receivers of a channel, by node.
 fn workers(parts: &ChannelParts<'_>) -> Vec<WorkerRow> {
-    let running = parts.queues.iter().flat_map(|(_, queue)| &queue.running);
+    let running = parts.queue.iter().flat_map(|queue| &queue.running);
     let excerpts: BTreeMap<JobId, &str> = running.map(|(id, text)| (*id, &**text)).collect();
 
     let mut rows = Vec::new();
@@ -104,34 +103,31 @@ fn worker_row(node: &str, worker: &WorkerReport, excerpts: &BTreeMap<JobId, &str
     }
 }
 
-/// Adds the queues on disk, of one or several nodes, to the row of their channel. Their jobs count there instead of the
-/// messages that go to the workers.
-fn with_queues(row: ChannelRow, queues: &[(&str, &QueueReport)]) -> ChannelRow {
-    let all = || queues.iter().map(|(_, queue)| *queue);
-    let sum = |count: fn(&QueueReport) -> usize| all().map(|queue| count(queue) as u64).sum();
-
+/// Adds a queue to the row of its channel. Its jobs count there instead of the messages that go to the workers.
+fn with_queue(row: ChannelRow, queue: &QueueReport) -> ChannelRow {
     ChannelRow {
         queue: true,
-        replicated: all().any(|queue| queue.is_replicated),
-        paused: all().any(|queue| queue.is_paused),
-        arrived: all().map(|queue| queue.pushed).sum(),
-        done: all().map(|queue| queue.done).sum(),
-        waiting: sum(|queue| queue.counts.waiting),
-        past: sum_of_minutes(all().map(|queue| &queue.past[..])),
-        past_done: sum_if_known(all().map(|queue| queue.past_done.as_deref())),
-        past_failed: sum_if_known(all().map(|queue| queue.past_failed.as_deref())),
-        oldest: Some(all().filter_map(|queue| queue.oldest).fold(0.0, f64::max)),
-        running: Some(sum(|queue| queue.counts.running.saturating_sub(queue.sought))),
-        sought: sum(|queue| queue.sought),
-        later: Some(sum(|queue| queue.counts.delayed)),
-        failed: sum(|queue| queue.counts.failed),
-        reasons: reasons::rows(queues),
-        dispatch: all()
-            .find(|queue| queue.is_replicated)
-            .map(|queue| queue.dispatch.clone())
-            .unwrap_or_default(),
+        replicated: true,
+        paused: queue.is_paused,
+        arrived: queue.pushed,
+        done: queue.done,
+        waiting: queue.counts.waiting as u64,
+        past: as_floats(&queue.past),
+        past_done: Some(as_floats(&queue.past_done)),
+        past_failed: Some(as_floats(&queue.past_failed)),
+        oldest: Some(queue.oldest.unwrap_or(0.0)),
+        running: Some(queue.counts.running.saturating_sub(queue.sought) as u64),
+        sought: queue.sought as u64,
+        later: Some(queue.counts.delayed as u64),
+        failed: queue.counts.failed as u64,
+        reasons: reasons::rows(queue),
+        dispatch: queue.dispatch.clone(),
         ..row
     }
+}
+
+fn as_floats(values: &[u64]) -> Vec<f64> {
+    values.iter().map(|value| *value as f64).collect()
 }
 
 /// Adds rates. Unlike [`Iterator::sum`], it returns 0.0 for none, and not -0.0.
@@ -142,12 +138,6 @@ pub(super) fn sum_of_rates(rates: impl Iterator<Item = f64>) -> f64 {
 /// Adds histories that have one value for each minute. See [`by_minute`].
 pub(super) fn sum_of_minutes<'a>(all: impl Iterator<Item = &'a [u64]> + Clone) -> Vec<f64> {
     by_minute(all, |a, b| a + b)
-}
-
-/// Like [`sum_of_minutes`], but returns `None` if one of the histories is unknown.
-fn sum_if_known<'a>(all: impl Iterator<Item = Option<&'a [u64]>>) -> Option<Vec<f64>> {
-    let known: Vec<_> = all.collect::<Option<_>>()?;
-    Some(sum_of_minutes(known.into_iter()))
 }
 
 /// Combines histories that have one value for each minute. They may differ in length, and are aligned at their ends,

@@ -192,8 +192,8 @@ impl Known {
         }
     }
 
-    /// Marks nodes as answering, without a report, if they run but do not have the service: those of earlier versions,
-    /// and those that have restarted and wait for a leader. Unlike a node that is gone, they have a connection.
+    /// Marks nodes as answering, without a report, if they run but do not have the service, because they have
+    /// restarted and wait for a leader. Unlike a node that is gone, they have a connection.
     fn mark_running(&mut self, node: &Node, without_service: &[NodeId]) {
         if without_service.is_empty() {
             return;

@@ -18,7 +18,7 @@ use super::series::HISTORY_MINUTES;
 /// How much older than the leader's log a founder's can be: the pause between two fetches, and the time that one may take.
 pub(super) const MAX_LAG: Duration = Duration::from_secs(13);
 
-/// The history of a node's local queues, or that of the replicated queues.
+/// The history of all queues, as far as this node knows it.
 pub(super) struct History {
     log: Log,
     /// The time up to which `log` reaches.
@@ -31,7 +31,6 @@ pub(super) struct History {
 
 /// The part of a history that founders exchange. It has no time of day, so their clocks need not agree.
 #[derive(Clone, Default, Serialize, Deserialize)]
-#[serde(default)]
 pub(super) struct Log {
     /// For how long nodes have recorded samples in it.
     written_for: Duration,
@@ -42,7 +41,6 @@ pub(super) struct Log {
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
 struct Minute {
     /// The backlog at the last sample.
     waiting: u64,
@@ -116,8 +114,8 @@ impl History {
     /// Adds the last hour to the report of a queue.
     pub(super) fn add_to(&self, report: &mut QueueReport) {
         report.past = self.series(&report.name, |minute| minute.waiting);
-        report.past_done = Some(self.series(&report.name, |minute| minute.done));
-        report.past_failed = Some(self.series(&report.name, |minute| minute.failed));
+        report.past_done = self.series(&report.name, |minute| minute.done);
+        report.past_failed = self.series(&report.name, |minute| minute.failed);
     }
 
     /// Returns one value for each minute, from the first that is not 0.

@@ -17,7 +17,7 @@ use super::{
     recorder::Recorder,
 };
 
-/// The number of the service. Nodes before release 0.6 do not offer it.
+/// The number of the service.
 const HISTORY: u8 = 64;
 /// How often a founder asks. After a failover, the history lacks the jobs of about this time.
 const SYNC_INTERVAL: Duration = Duration::from_secs(10);
@@ -62,7 +62,7 @@ fn offer(node: &Node, recorder: &Arc<Mutex<Recorder>>) {
     let offered = node.serve_nodes(HISTORY, move |Question { written_for }| {
         let mut recorder = recorder.lock();
         recorder.record_history(Instant::now(), &me.metrics());
-        std::future::ready(recorder.replicated_history.log_if_longer(written_for))
+        std::future::ready(recorder.history.log_if_longer(written_for))
     });
 
     if let Err(error) = offered {
@@ -71,11 +71,11 @@ fn offer(node: &Node, recorder: &Arc<Mutex<Recorder>>) {
 }
 
 async fn fetch(node: &Node, from: NodeId, recorder: &Mutex<Recorder>) {
-    let question = Question { written_for: recorder.lock().replicated_history.written_for() };
+    let question = Question { written_for: recorder.lock().history.written_for() };
     match node.ask_node::<_, Option<Log>>(from, HISTORY, question, ANSWER_TIMEOUT).await {
-        Ok(Some(log)) => recorder.lock().replicated_history.adopt(Instant::now(), log),
+        Ok(Some(log)) => recorder.lock().history.adopt(Instant::now(), log),
         Ok(None) => {}
-        // The founder runs an earlier release, or is down, which is reported as a problem of its own.
+        // The founder has just started, or is down, which is reported as a problem of its own.
         Err(error) => debug!(%from, %error, "cannot fetch the history of the queues"),
     }
 }

@@ -12,14 +12,14 @@ mod history;
 mod history_sync;
 mod jitter;
 mod losses;
+#[cfg(feature = "queue")]
+mod moves;
 mod names;
 mod nodes;
 mod other_channels;
 mod outboxes;
 mod parts;
 mod reasons;
-#[cfg(test)]
-mod recorded_tests;
 mod recorder;
 mod replicated;
 mod series;
@@ -70,10 +70,6 @@ pub struct Overview {
     names: Names,
     /// What the leader of the replicated queues has last reported.
     replicated: Replicated,
-    /// The jobs that are *stranded* on the disks of nodes that have left the cluster, as last reported by the nodes
-    /// that remember them.
-    #[cfg(feature = "queue")]
-    stranded: Vec<dchan_local_queue::StrandedJobs>,
     #[cfg(feature = "queue")]
     client: std::sync::OnceLock<dchan_jobs::internal::Client>,
     stalls: Stalls,
@@ -91,7 +87,7 @@ pub enum ActError {
     /// The queue or job does not exist, or the job is running.
     #[error("{0}")]
     NotFound(String),
-    /// A node that may store the queue did not respond, or rejected the action. Other nodes may have applied it.
+    /// The leader of the queues did not respond, or rejected the action. It may have been applied, in whole or in part.
     #[error("{0}")]
     NoAnswer(String),
 }
@@ -103,8 +99,6 @@ impl Overview {
             known: Known::default(),
             names: Names::default(),
             replicated: Replicated::default(),
-            #[cfg(feature = "queue")]
-            stranded: Vec::new(),
             #[cfg(feature = "queue")]
             client: Default::default(),
             stalls: Stalls::default(),
@@ -133,8 +127,7 @@ impl Overview {
             self.first_query.get_or_insert_with(Instant::now);
 
             let view = self.view_without_monitors();
-            // This updates `self.known` with the nodes' reports. The result is only a problem that may have arisen.
-            let stranded_unknown = self.gather(&view).await;
+            self.stalls.during(self.known.update(&self.node, &view)).await;
             // A custom membership without voters has no founders, and returns an error.
             let founders = self.node.founders().await.unwrap_or_default();
             self.known.forget_lost(&view, &founders);
@@ -164,9 +157,6 @@ impl Overview {
             };
 
             let mut found = troubles::find(&snapshot, &parts);
-            found.extend(stranded_unknown);
-            #[cfg(feature = "queue")]
-            let mut found = troubles::with_stranded(found, &self.stranded);
             if let Some(stall) = self.stalls.recent() {
                 troubles::blame_stall(&mut found, &snapshot, stall);
             }
@@ -178,7 +168,7 @@ impl Overview {
             }
 
             self.names.update(&self.known, &parts);
-            for trouble in &mut found {
+            for trouble in found.iter_mut().chain(&mut snapshot.hints) {
                 self.names.add_to(trouble);
             }
 
@@ -225,28 +215,6 @@ impl Overview {
         self.first_query = None;
     }
 
-    /// Queries the nodes. Returns a problem if the stranded jobs could not be updated.
-    #[cfg(feature = "queue")]
-    async fn gather(&mut self, view: &View) -> Option<Trouble> {
-        let stranded = dchan_local_queue::internal::stranded_jobs(&self.node);
-        let both = futures::future::join(self.known.update(&self.node, view), stranded);
-        let ((), stranded) = self.stalls.during(both).await;
-
-        match stranded {
-            Ok(stranded) => {
-                self.stranded = stranded;
-                None
-            }
-            Err(error) => Some(troubles::stranded_unknown(&error)),
-        }
-    }
-
-    #[cfg(not(feature = "queue"))]
-    async fn gather(&mut self, view: &View) -> Option<Trouble> {
-        self.stalls.during(self.known.update(&self.node, view)).await;
-        None
-    }
-
     /// Returns the view without the nodes that only monitor the cluster.
     fn view_without_monitors(&self) -> View {
         let mut view = self.node.view().borrow().as_ref().clone();
@@ -285,12 +253,12 @@ impl Overview {
         round_trips
     }
 
-    /// Applies the action on every node that stores the queue, and returns a confirmation to show to the user.
+    /// Applies the action, and returns a confirmation to show to the user.
     ///
     /// # Errors
     ///
-    /// Returns [`ActError::NotFound`] if the queue or job does not exist, and [`ActError::NoAnswer`] if a node did not
-    /// confirm the action.
+    /// Returns [`ActError::NotFound`] if the queue or job does not exist, and [`ActError::NoAnswer`] if the leader of
+    /// the queues did not confirm the action.
     pub async fn act(&self, action: &Action) -> Result<String, ActError> {
         self.apply(action).await
     }

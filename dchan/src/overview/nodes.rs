@@ -91,11 +91,8 @@ fn is_current(link: &LinkReport, to: &KnownNode) -> bool {
 
     // A node without a report is taken to have run for ever, so that only the silence decides.
     let uptime = to.report.as_ref().map_or(f64::INFINITY, |report| report.uptime);
-    // A connection is awaited if the reporting node is trying to reach the other. Release 0.3 does not tell that. If
-    // its silence is longer than the other node's uptime, it has last heard an earlier process.
-    let is_awaited = link.is_awaited.unwrap_or(silent < uptime);
     // A short silence is a late heartbeat, and a node that has just restarted has had no time to connect.
-    is_awaited && silent.min(uptime) >= BROKEN_LINK_SECONDS
+    link.is_awaited && silent.min(uptime) >= BROKEN_LINK_SECONDS
 }
 
 /// Returns the row for a connection, or `None` if the connection is healthy.
@@ -121,11 +118,9 @@ mod tests {
             let link = LinkReport { is_awaited, silent: Some(silent), ..LinkReport::default() };
             is_current(&link, &KnownNode::answering(Report { uptime, ..Report::default() }))
         };
-        assert!(counts(Some(true), 20.0, 10.0));
-        assert!(!counts(Some(false), 20.0, 100.0), "nobody needs the connection");
-        assert!(!counts(Some(true), 20.0, 1.0), "the node has just restarted");
-        assert!(!counts(Some(true), 1.0, 100.0), "a heartbeat is late");
-        assert!(counts(None, 20.0, 100.0));
-        assert!(!counts(None, 20.0, 10.0), "release 0.3 has last heard an earlier process");
+        assert!(counts(true, 20.0, 10.0));
+        assert!(!counts(false, 20.0, 100.0), "nobody needs the connection");
+        assert!(!counts(true, 20.0, 1.0), "the node has just restarted");
+        assert!(!counts(true, 1.0, 100.0), "a heartbeat is late");
     }
 }

@@ -18,22 +18,22 @@ pub(super) const MAX_CHANNELS: usize = 1000;
 /// The name of the sum. No channel can have it.
 pub(super) const OTHER_CHANNELS: &str = "*";
 
-/// Limits both the senders and the plain receivers in a node's report to those of `max` channels.
-pub(super) fn bound_report(report: &mut Report, max: usize) {
-    let of_senders = bound_senders(&mut report.senders, max);
-    let of_receivers = bound_receivers(&mut report.receivers, max);
+/// Limits both the senders and the plain receivers in a node's report to those of [`MAX_CHANNELS`] channels.
+pub(super) fn bound_report(report: &mut Report) {
+    let of_senders = bound_senders(&mut report.senders);
+    let of_receivers = bound_receivers(&mut report.receivers);
     report.summed_channels = of_senders.max(of_receivers);
 }
 
 /// Returns the number of channels in the sum. The clients of services stay.
-fn bound_senders(senders: &mut Vec<SendersReport>, max: usize) -> usize {
+fn bound_senders(senders: &mut Vec<SendersReport>) -> usize {
     let clients = senders.iter().filter(|senders| senders.is_service).count();
-    if senders.len() - clients <= max {
+    if senders.len() - clients <= MAX_CHANNELS {
         return 0;
     }
 
     senders.sort_by_key(|senders| Reverse(Rank::of_senders(senders)));
-    let others = senders.split_off(clients + max);
+    let others = senders.split_off(clients + MAX_CHANNELS);
     let past = sum_of_minutes(others.iter().map(|senders| &senders.past[..]));
     senders.push(SendersReport {
         name: OTHER_CHANNELS.into(),
@@ -48,8 +48,8 @@ fn bound_senders(senders: &mut Vec<SendersReport>, max: usize) -> usize {
 }
 
 /// Returns the number of channels in the sum. A channel keeps all of its receivers, or none.
-fn bound_receivers(receivers: &mut Vec<ReceiverReport>, max: usize) -> usize {
-    if receivers.len() <= max {
+fn bound_receivers(receivers: &mut Vec<ReceiverReport>) -> usize {
+    if receivers.len() <= MAX_CHANNELS {
         return 0;
     }
 
@@ -60,7 +60,7 @@ fn bound_receivers(receivers: &mut Vec<ReceiverReport>, max: usize) -> usize {
     let mut busiest: Vec<_> = taken_by_channel.into_iter().collect();
     busiest.sort_by(|(_, a), (_, b)| b.total_cmp(a));
 
-    let others: BTreeMap<_, _> = busiest.into_iter().skip(max).collect();
+    let others: BTreeMap<_, _> = busiest.into_iter().skip(MAX_CHANNELS).collect();
     let count = others.len();
     if count == 0 {
         return 0;

@@ -42,7 +42,7 @@ pub(super) struct ChannelParts<'a> {
     pub(super) senders: Vec<&'a SendersReport>,
     pub(super) receivers: Vec<(&'a str, &'a ReceiverReport)>,
     pub(super) workers: Vec<(&'a str, &'a WorkerReport)>,
-    pub(super) queues: Vec<(&'a str, &'a QueueReport)>,
+    pub(super) queue: Option<&'a QueueReport>,
     /// The nodes of the receivers and workers that the view lists and no report has, once for each.
     pub(super) listed: Vec<&'a str>,
 }
@@ -53,13 +53,6 @@ pub(super) struct ServiceParts<'a> {
     pub(super) servers: Vec<(&'a str, &'a ServerReport)>,
     /// The nodes that have sent no report, once for each server that the view lists for them.
     pub(super) listed: Vec<&'a str>,
-}
-
-impl<'a> ChannelParts<'a> {
-    /// Returns the report of the replicated queue with this name.
-    pub(super) fn replicated(&self) -> Option<&'a QueueReport> {
-        self.queues.iter().map(|(_, queue)| *queue).find(|queue| queue.is_replicated)
-    }
 }
 
 impl<'a> Parts<'a> {
@@ -110,14 +103,10 @@ impl<'a> Parts<'a> {
         })
     }
 
-    /// Adds the replicated queues. They come from the report of one leader, so that no job counts twice.
+    /// Adds the queues. They come from the report of one leader, so that no job counts twice.
     pub(super) fn with(mut self, replicated: &'a Replicated) -> Self {
         for queue in &replicated.queues {
-            self.channels
-                .entry(&queue.name)
-                .or_default()
-                .queues
-                .push((&replicated.from, queue));
+            self.channels.entry(&queue.name).or_default().queue = Some(queue);
         }
         Self { replicated: Some(replicated), ..self }
     }
@@ -154,10 +143,6 @@ impl<'a> Parts<'a> {
         }
         for worker in &report.workers {
             self.channels.entry(&worker.channel).or_default().workers.push((node, worker));
-        }
-        // `with` adds the replicated queues.
-        for queue in report.queues.iter().filter(|queue| !queue.is_replicated) {
-            self.channels.entry(&queue.name).or_default().queues.push((node, queue));
         }
         for server in &report.servers {
             self.services.entry(&server.service).or_default().servers.push((node, server));

@@ -44,9 +44,8 @@ pub(super) struct Recorder {
     jitter: BTreeMap<NodeId, Jitter>,
     senders: BTreeMap<SendersKey, SendersSeries>,
     receivers: BTreeMap<ReceiverId, ReceiverSeries>,
-    queues: BTreeMap<QueueKey, QueueSeries>,
-    local_history: History,
-    pub(super) replicated_history: History,
+    queues: BTreeMap<String, QueueSeries>,
+    pub(super) history: History,
 }
 
 /// Identifies the senders of a channel, or the clients of a service.
@@ -54,13 +53,6 @@ pub(super) struct Recorder {
 struct SendersKey {
     is_service: bool,
     name: String,
-}
-
-/// Identifies a queue. A local and a replicated queue may have the same name.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct QueueKey {
-    name: String,
-    is_replicated: bool,
 }
 
 struct SendersSeries {
@@ -105,8 +97,7 @@ impl Recorder {
             senders: BTreeMap::new(),
             receivers: BTreeMap::new(),
             queues: BTreeMap::new(),
-            local_history: History::new(now),
-            replicated_history: History::new(now),
+            history: History::new(now),
         }
     }
 
@@ -132,9 +123,6 @@ impl Recorder {
             senders: self.senders(now, &metrics),
             queues: self.queues(now, queues),
             outboxes: metrics.outboxes.clone(),
-            queue_faults: (metrics.queue_faults.iter())
-                .map(|(queue, fault)| (queue.as_str().into(), fault.clone()))
-                .collect(),
             ..Report::default()
         };
 
@@ -150,13 +138,9 @@ impl Recorder {
 
     /// Brings the last hour of the queues up to date.
     pub(super) fn record_history(&mut self, now: Instant, metrics: &Metrics) {
-        self.local_history.record(now, &metrics.queues, &metrics.queue_activity);
-
         match metrics.replica.as_ref().and_then(|replica| replica.leader.as_ref()) {
-            Some(leader) => {
-                self.replicated_history.record(now, &leader.queues, &leader.queue_activity)
-            }
-            None => self.replicated_history.advance(now),
+            Some(leader) => self.history.record(now, &leader.queues, &leader.queue_activity),
+            None => self.history.advance(now),
         }
     }
 
@@ -190,7 +174,7 @@ impl Recorder {
                 silent: outage.and(peer.silent).map(|silent| silent.as_secs_f64()),
                 round_trip: peer.round_trips.smoothed.map(|time| time.as_secs_f64() * 1000.0),
                 cuts: cuts.growth_within_hour(total_cuts),
-                is_awaited: outage.map(|outage| outage.is_awaited),
+                is_awaited: outage.is_some_and(|outage| outage.is_awaited),
                 is_detoured: detours.contains(id),
                 has_jitter: jitter.is_high(peer.round_trips.min),
             });
@@ -284,13 +268,13 @@ impl Recorder {
     }
 
     fn queues(&mut self, now: Instant, queues: Vec<SeenQueue>) -> Vec<QueueReport> {
-        let open: BTreeSet<_> = queues.iter().map(|queue| QueueKey::of(&queue.report)).collect();
-        self.queues.retain(|key, _| open.contains(key));
+        let open: BTreeSet<_> = queues.iter().map(|queue| &queue.report.name).collect();
+        self.queues.retain(|name, _| open.contains(name));
 
         let since = self.last_sample;
         let mut reports = Vec::new();
         for SeenQueue { mut report, pushed, done } in queues {
-            let series = self.queues.entry(QueueKey::of(&report)).or_insert_with(|| QueueSeries {
+            let series = self.queues.entry(report.name.clone()).or_insert_with(|| QueueSeries {
                 pushed: Counter::new(since),
                 done: Counter::new(since),
             });
@@ -299,11 +283,7 @@ impl Recorder {
             report.pushed = series.pushed.per_second();
             report.done = series.done.per_second();
 
-            if report.is_replicated {
-                self.replicated_history.add_to(&mut report);
-            } else {
-                self.local_history.add_to(&mut report);
-            }
+            self.history.add_to(&mut report);
             reports.push(report);
         }
         reports
@@ -317,12 +297,6 @@ impl SendersKey {
             Some(service) => Self { is_service: true, name: service.to_owned() },
             None => Self { is_service: false, name: channel.as_str().to_owned() },
         }
-    }
-}
-
-impl QueueKey {
-    fn of(report: &QueueReport) -> Self {
-        Self { name: report.name.clone(), is_replicated: report.is_replicated }
     }
 }
 

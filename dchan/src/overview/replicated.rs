@@ -19,8 +19,8 @@ pub(super) struct Replicated {
     pub(super) lack_of_majority: Option<(String, String)>,
     /// The last report of the queues. It is kept without a leader, so that the jobs do not vanish during an election.
     pub(super) queues: Vec<QueueReport>,
-    /// The address of the node that has reported `queues`. Empty until a leader has answered.
-    pub(super) from: String,
+    /// Whether a leader has ever answered.
+    pub(super) has_reported: bool,
 }
 
 impl Replicated {
@@ -31,7 +31,7 @@ impl Replicated {
 
     /// Returns whether the cluster has replicated queues whose names and jobs no leader has reported yet.
     pub(super) fn is_unreported(&self) -> bool {
-        self.lacks_leader() && self.from.is_empty()
+        self.lacks_leader() && !self.has_reported
     }
 
     /// Takes over what the nodes have answered to the last question.
@@ -62,9 +62,8 @@ impl Replicated {
             // During a handover, two nodes may each have answered as the leader. Only one of them counts.
             if replica.leader.is_some() {
                 self.leader = replica.leader.clone();
-                self.from = node.addr.clone();
-                self.queues =
-                    report.queues.iter().filter(|queue| queue.is_replicated).cloned().collect();
+                self.has_reported = true;
+                self.queues = report.queues.clone();
             }
         }
 

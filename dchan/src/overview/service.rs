@@ -3,26 +3,23 @@
 use std::{sync::Arc, time::Duration};
 
 use dchan_core::{
-    CallError, Namespace, Node, NodeId, OpenError,
+    CallError, Node, NodeId, OpenError,
     internal::{detours, environment, metrics_of_used_peers, outages, refused_copies, slow_relays},
 };
-use dchan_report::internal::{
-    CommandReport, CopyReport, PositionalReport, Report, SeenQueue, StallReport,
-};
+use dchan_report::internal::{CommandReport, CopyReport, Report, SeenQueue, StallReport};
 use futures::future::join;
 use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::{
     absences::Absences,
     losses::Losses,
-    other_channels::{MAX_CHANNELS, bound_report},
+    other_channels::bound_report,
     recorder::{Recorder, Seen},
 };
 
-/// The number of the service. Nodes of all versions must know it.
-pub(super) const OVERVIEW: u8 = 17;
+/// The number of the service.
+const OVERVIEW: u8 = 17;
 
 /// How often a node samples its counters, so that rates are available as soon as a viewer connects.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(10);
@@ -31,21 +28,10 @@ const SAMPLES_PER_MINUTE: u32 = 6;
 /// How long a report waits for the *excerpts* of jobs: the starts of their payloads, which are read from the disk.
 const READ_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// The request for a node's report. Later versions may add fields.
-#[derive(Default, Serialize, Deserialize)]
-#[serde(default)]
-pub(super) struct Question {
-    /// Lets the report sum the channels beyond so many. Releases up to 0.7 get all, because they would report the
-    /// summed receivers as missing.
-    max_channels: Option<usize>,
-}
-
 /// The queues on which a node reports. There are none without the feature `queue`.
 pub(crate) struct ReportedQueues {
     #[cfg(feature = "queue")]
     pub(crate) replicated: Arc<dchan_jobs::internal::Replicated>,
-    #[cfg(feature = "queue")]
-    pub(crate) local: Arc<dchan_local_queue::internal::Queues>,
 }
 
 /// Samples one node, and builds its reports.
@@ -79,11 +65,11 @@ pub(crate) fn offer(node: &Node, queues: ReportedQueues) -> Result<(), OpenError
     tokio::spawn(environment::task(reporter.clone().observe()));
 
     let reporter = Arc::downgrade(&reporter);
-    node.serve_nodes(OVERVIEW, move |Question { max_channels }| {
+    node.serve_nodes(OVERVIEW, move |(): ()| {
         let reporter = reporter.upgrade();
         async move {
             match reporter {
-                Some(reporter) => reporter.report(max_channels).await,
+                Some(reporter) => reporter.report().await,
                 None => Report::default(),
             }
         }
@@ -92,12 +78,11 @@ pub(crate) fn offer(node: &Node, queues: ReportedQueues) -> Result<(), OpenError
 
 /// Asks the node `at` for its report.
 pub(super) async fn ask(node: &Node, at: NodeId, within: Duration) -> Result<Report, CallError> {
-    let question = Question { max_channels: Some(MAX_CHANNELS) };
-    node.ask_node(at, OVERVIEW, question, within).await
+    node.ask_node(at, OVERVIEW, (), within).await
 }
 
 impl Reporter {
-    async fn report(self: Arc<Self>, max_channels: Option<usize>) -> Report {
+    async fn report(self: Arc<Self>) -> Report {
         #[cfg(feature = "queue")]
         let (queues, set_aside) = join(self.detailed_queues(), self.set_aside()).await;
         #[cfg(not(feature = "queue"))]
@@ -110,9 +95,9 @@ impl Reporter {
         let mut report = recorder.report(Instant::now(), seen);
         drop(recorder);
 
-        if let Some(max) = max_channels {
-            bound_report(&mut report, max);
-        }
+        bound_report(&mut report);
+        #[cfg(feature = "queue")]
+        super::moves::add_to(&mut report, self.queues.replicated.moves());
 
         // The recorder fills only a part of the report. The other fields need no history of samples.
         let losses = self.losses.report();
@@ -120,7 +105,6 @@ impl Reporter {
         Report {
             stalls: self.stalls(),
             slow_relays: self.slow_relays(),
-            positional: self.positional(),
             copies: self.copies(),
             #[cfg(feature = "queue")]
             replica: self.queues.replicated.report(),
@@ -174,22 +158,6 @@ impl Reporter {
             // At the same address, the refused process is an earlier or a later one of the same node.
             let listed = view.nodes.get(&id).filter(|listed| listed.addr != addr)?;
             Some(CopyReport { addr: addr.to_string(), of: listed.addr.to_string() })
-        });
-        reports.collect()
-    }
-
-    /// Reports the message types whose fields this node has matched by position instead of by name.
-    fn positional(&self) -> Vec<PositionalReport> {
-        let reports = self.node.positional_matches().into_iter().map(|found| {
-            // An empty name stands for a private channel.
-            let channel = found.channel.as_ref().map_or("", Namespace::as_str);
-            let service = channel.strip_prefix(Namespace::SERVICE);
-            PositionalReport {
-                name: service.unwrap_or(channel).into(),
-                is_service: service.is_some(),
-                description: found.description,
-                age: found.age.as_secs_f64(),
-            }
         });
         reports.collect()
     }
@@ -262,11 +230,10 @@ impl Reporter {
         }
     }
 
-    /// Returns the local and the replicated queues. With `details`, this reads excerpts of jobs from the disk.
+    /// Returns the queues, if this node leads them. With `details`, this reads excerpts of jobs from the disk.
     #[cfg(feature = "queue")]
     fn queues(&self, details: bool) -> Vec<SeenQueue> {
-        let local = self.queues.local.all().into_iter().map(|home| home.see(details));
-        local.chain(self.queues.replicated.see(details)).collect()
+        self.queues.replicated.see(details)
     }
 
     #[cfg(not(feature = "queue"))]

@@ -31,7 +31,7 @@ pub struct Snapshot {
     /// The copies of the replicated queues, sorted by address. Empty if the cluster has no such queues, or if their
     /// leader does not respond.
     pub copies: Vec<CopyRow>,
-    /// Advice about things that work, but could be safer. Their level is 0.
+    /// Advice about things that work, and notes on what is under way. Their level is 0.
     pub hints: Vec<Trouble>,
     /// The singletons that have a holder, sorted by name. Empty if the leader of the replicated queues does not respond.
     pub singletons: Vec<SingletonRow>,
@@ -94,8 +94,7 @@ pub struct NodeRow {
     pub of: usize,
     /// The node's faulty connections.
     pub links: Vec<LinkRow>,
-    /// The node's [name](crate::Builder::name), such as `web-2/shop`, which need not be unique. Empty if it has none, as
-    /// before release 0.6.
+    /// The node's [name](crate::Builder::name), such as `web-2/shop`, which need not be unique. Empty if it has none.
     pub display_name: String,
 }
 
@@ -119,14 +118,13 @@ pub struct LinkRow {
 pub struct ChannelRow {
     /// The name.
     pub name: String,
-    /// Whether this is a queue on disk.
+    /// Whether this is a queue.
     pub queue: bool,
-    /// Whether this is a replicated queue. The numbers also include any own queues of nodes with the same name.
+    /// The same as `queue`, because the founders replicate every queue.
     pub replicated: bool,
-    /// Whether the numbers may lack the jobs of a replicated queue with this name, because no leader of the replicated
-    /// queues has answered yet.
+    /// Whether the numbers may lack the jobs of a queue with this name, because no leader of the queues has answered yet.
     pub incomplete: bool,
-    /// Whether the queue is paused on at least one node.
+    /// Whether the queue is paused.
     pub paused: bool,
     /// The number of messages sent or jobs pushed per second.
     #[serde(rename = "in")]
@@ -152,10 +150,10 @@ pub struct ChannelRow {
     /// The failed jobs of a queue, grouped by failure reason. Rare reasons may have no row. With tens of thousands of
     /// failed jobs, the rows can be a few seconds older than `failed`.
     pub reasons: Vec<ReasonRow>,
-    /// The limits, priorities, groups, schedules and subscriptions of a replicated queue.
+    /// The limits, priorities, groups, schedules and subscriptions of a queue.
     pub dispatch: Dispatch,
     /// The jobs that were completed in each minute of the last hour, from the first minute with any to the present one.
-    /// A failover can lose the counts of about 10 s. `None` if this is not a queue, or if a release before 0.6 keeps it.
+    /// A failover can lose the counts of about 10 s. `None` if this is not a queue.
     pub past_done: Option<Vec<f64>>,
     /// Like `past_done`, for the jobs that have failed permanently.
     pub past_failed: Option<Vec<f64>>,
@@ -198,7 +196,7 @@ pub struct ReasonRow {
     pub reason: String,
     /// The number of jobs in the group.
     pub count: usize,
-    /// The jobs that failed most recently: up to 20 from each node that stores the queue.
+    /// The jobs that failed most recently, up to 20.
     pub jobs: Vec<JobRow>,
     /// Tells [`Action::shown`] which jobs were counted. Its form can change in any release.
     pub cursor: String,
@@ -289,7 +287,7 @@ pub enum Act {
     Retry,
     /// Deletes failed jobs permanently.
     Discard,
-    /// Cancels a job or a group of a replicated queue, even if it is running.
+    /// Cancels a job or a group of a queue, even if it is running.
     Cancel,
     /// Stops the ticks of a schedule.
     PauseSchedule,
@@ -297,10 +295,9 @@ pub enum Act {
     ResumeSchedule,
     /// Adds the job of a schedule now.
     RunSchedule,
-    /// Makes a delayed job of a replicated queue ready. Unlike a retry, this keeps its attempts and its expiry.
+    /// Makes a delayed job of a queue ready. Unlike a retry, this keeps its attempts and its expiry.
     RunNow,
-    /// Like `Retry` for a reason, and for no more jobs than were shown. A node of release 0.6 refuses this
-    /// and the following kind.
+    /// Like `Retry` for a reason, and for no more jobs than were shown.
     RetryShown,
     /// Like `Discard` for a reason, and for no more jobs than were shown.
     DiscardShown,

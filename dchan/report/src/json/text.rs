@@ -26,7 +26,7 @@ static STYLE: OnceLock<Style> = OnceLock::new();
 /// A deviation from the usual way to read a [`Text`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Style {
-    /// A message of another type than a text or bytes is an error, as scripts for the first releases expect.
+    /// A message of another type than a text or bytes is an error.
     OnlyTexts,
     /// Uuids and addresses are strings.
     TextForms,
@@ -125,8 +125,8 @@ impl<'de> Deserialize<'de> for Text {
 pub(super) struct TextOrJson(pub(super) Text);
 
 impl<'de> Deserialize<'de> for TextOrJson {
-    /// Expects bytes, which is what nodes of version 0.2 and earlier send. Where the type of the message is known, dchan
-    /// gives other values as they are.
+    /// Expects bytes if the type of the message is unknown, as for a job that was stored without its schema. Otherwise
+    /// dchan gives other values as they are.
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
         Text::write(|to| from.deserialize_byte_buf(to)).map(Self)
     }

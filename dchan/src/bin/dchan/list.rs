@@ -2,7 +2,7 @@
 //!
 //! The list has two sources. The membership *view* has the nodes and their receivers, including the *taps*, which get
 //! copies of a channel's messages. The *overview*, which `dchan top` shows too, asks the nodes for their statistics. It
-//! adds the *troubles* (problems, with advice), the *hints* (advice on what works, but could be safer), and the state
+//! adds the *troubles* (problems, with advice), the *hints* (advice on what works, or is under way), and the state
 //! of each founder's *copy* of the replicated queues.
 
 use std::{
@@ -221,7 +221,7 @@ impl fmt::Display for Cluster {
             return Ok(());
         };
         f.write_str(&replicas_table(copies))?;
-        f.write_str(&replicated_table(channels))?;
+        f.write_str(&queues_table(channels))?;
 
         if !troubles.is_empty() || !hints.is_empty() {
             f.write_char('\n')?;
@@ -253,15 +253,15 @@ fn nodes_table(nodes: &[Node]) -> String {
     table(&rows)
 }
 
-/// The replicated queues as a table, after an empty line. It is empty if there are none.
-fn replicated_table(channels: &[ChannelRow]) -> String {
-    if !channels.iter().any(|channel| channel.replicated) {
+/// The queues as a table, after an empty line. It is empty if there are none.
+fn queues_table(channels: &[ChannelRow]) -> String {
+    if !channels.iter().any(|channel| channel.queue) {
         return String::new();
     }
 
-    let head = ["REPLICATED QUEUE", "WAITING", "DELAYED", "RUNNING", "FAILED"];
+    let head = ["QUEUE", "WAITING", "DELAYED", "RUNNING", "FAILED"];
     let mut rows = vec![head.map(str::to_owned)];
-    for queue in channels.iter().filter(|channel| channel.replicated) {
+    for queue in channels.iter().filter(|channel| channel.queue) {
         rows.push([
             Escaped(&queue.name).to_string(),
             queue.waiting.to_string(),

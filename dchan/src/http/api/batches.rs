@@ -13,7 +13,7 @@ pub(super) async fn counts(backend: &Backend, id: &str, params: Params) -> Resul
     let id = job_id(id).map_err(|why| Problem::invalid(format!("the id of the batch: {why}")))?;
 
     let queues = queues(backend)?;
-    let Some(counts) = queues.replicated.client().batch_counts(id).await? else {
+    let Some(counts) = queues.client().batch_counts(id).await? else {
         let detail = "no such batch: it has no job yet, or it is forgotten";
         return Err(Problem::new(StatusCode::NOT_FOUND, detail));
     };

@@ -75,10 +75,6 @@ pub(crate) struct Backend {
     #[cfg(feature = "queue")]
     pub(crate) replicated: std::sync::Weak<dchan_jobs::internal::Replicated>,
     #[cfg(feature = "queue")]
-    pub(crate) local_queues: std::sync::Weak<dyn dchan_jobs::internal::LocalQueues>,
-    #[cfg(feature = "queue")]
-    pub(crate) known_queues: queues::KnownQueues,
-    #[cfg(feature = "queue")]
     pub(crate) replica_probe: queues::ReplicaProbe,
 }
 

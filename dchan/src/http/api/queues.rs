@@ -1,21 +1,18 @@
-//! Pushes, inspects and cancels the jobs of replicated queues, and sets their limits. It also answers the probe of this
+//! Pushes, inspects and cancels the jobs of queues, and sets their limits. It also answers the probe of this
 //! node's replica.
 //!
 //! The kind of `Problem` tells the client whether it may repeat a request: after `unavailable` (503) it has had no
 //! effect, and after `unconfirmed` (504) it may have had one.
 
-use std::{collections::BTreeSet, convert::Infallible, sync::Arc, time::Duration};
+use std::{convert::Infallible, sync::Arc, time::Duration};
 
 use dchan_core::{JobId, Namespace};
 use dchan_jobs::{
     JobEnd, JobState, JobStatus, OpenJobs, OpenQueueError, Priority, PushError, PushOutcome,
     QueueStatus, ReplicatedPush, ReplicatedQueue,
-    internal::{
-        Client, ClientError, LocalQueues, Replicated, delay_until, inherit_pause, push_warnings,
-    },
+    internal::{Client, ClientError, Replicated, delay_until, push_warnings},
 };
 use hyper::{HeaderMap, Method, StatusCode};
-use parking_lot::Mutex;
 use serde_json::json;
 use tokio::time::{Instant, timeout};
 
@@ -29,47 +26,9 @@ use crate::{
 const REMEMBER_KEYS: Duration = Duration::from_hours(24);
 /// The context of the hash that derives a job's id from an idempotency key. All nodes and releases must agree on it.
 const KEY_CONTEXT: &str = "dchan 2026-12-27 job id of an idempotency key";
-/// How long a queue is assumed to exist after a check. It may be deleted at any time.
-const KNOWN_QUEUE_TTL: Duration = Duration::from_secs(1);
 
 /// How long a probe waits for the leader, and how long its answer is used again.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(800);
-
-/// The queues of the node, held for the time of one request.
-pub(super) struct Queues {
-    pub(super) replicated: Arc<Replicated>,
-    /// No request pushes to the local queues. A replicated queue inherits their pause when it is created, and their
-    /// jobs when it is opened.
-    local: Arc<dyn LocalQueues>,
-}
-
-impl Queues {
-    /// Returns `None` if the node has stopped.
-    fn of(backend: &Backend) -> Option<Self> {
-        Some(Self {
-            replicated: backend.replicated.upgrade()?,
-            local: backend.local_queues.upgrade()?,
-        })
-    }
-}
-
-/// The queues that are assumed to exist, because a push has checked them recently. A push to any other name may create
-/// its queue. The whole set is forgotten [`KNOWN_QUEUE_TTL`] after it was begun.
-#[derive(Debug, Default)]
-pub(crate) struct KnownQueues(Mutex<Option<(Instant, BTreeSet<Namespace>)>>);
-
-impl KnownQueues {
-    /// Calls `access` with the names, which start anew if they are too old.
-    fn with<T>(&self, access: impl FnOnce(&mut BTreeSet<Namespace>) -> T) -> T {
-        let mut known = self.0.lock();
-        if known.as_ref().is_some_and(|(since, _)| since.elapsed() >= KNOWN_QUEUE_TTL) {
-            *known = None;
-        }
-
-        let (_, names) = known.get_or_insert_with(|| (Instant::now(), BTreeSet::new()));
-        access(names)
-    }
-}
 
 /// The last result of [`why_replica_lags`], and its time. Anyone may send a probe, which is a request for
 /// `/ready/replica`, without a token. So all probes share one request to the leader.
@@ -78,10 +37,10 @@ pub(crate) struct ReplicaProbe(tokio::sync::Mutex<Option<(Instant, Option<String
 
 /// Returns why this node's replica has not caught up, or `None` if it has or if the node needs no replica.
 pub(super) async fn why_replica_lags(backend: &Backend) -> Option<String> {
-    let Some(queues) = Queues::of(backend) else {
+    let Some(queues) = backend.replicated.upgrade() else {
         return Some("the node has stopped".into());
     };
-    if queues.replicated.is_reading() {
+    if queues.is_reading() {
         return Some("it is reading its directory".into());
     }
 
@@ -93,7 +52,7 @@ pub(super) async fn why_replica_lags(backend: &Backend) -> Option<String> {
         return reason.clone();
     }
 
-    let client = queues.replicated.client();
+    let client = queues.client();
     let reason = match timeout(PROBE_TIMEOUT, client.why_replica_lags()).await {
         Ok(Ok(reason)) => reason,
         Ok(Err(error)) => Some(error.to_string()),
@@ -112,7 +71,7 @@ pub(super) async fn counts(
     params.finish()?;
 
     let queues = queues(backend)?;
-    let status = check_exists(queues.replicated.client(), name).await?;
+    let status = check_exists(queues.client(), name).await?;
     let jobs = status.jobs;
     let body = json!({
         "name": name.as_str(),
@@ -140,7 +99,7 @@ pub(super) async fn push(
     let mut warnings = key_warnings(&params, headers);
     let queues = queues(backend)?;
 
-    let queue = ReplicatedQueue::new(name.clone(), backend.node.clone(), queues.replicated.clone());
+    let queue = ReplicatedQueue::new(name, backend.node.clone(), queues);
     let mut push = queue.push(job);
     if let Some(batch) = params.take("batch", job_id)? {
         push = push.batch(batch);
@@ -155,15 +114,6 @@ pub(super) async fn push(
     }
     let (push, option_warnings) = with_options(push, params)?;
     warnings.extend(option_warnings.into_iter().map(String::from));
-
-    // An operator may have paused this name on all nodes before it had a replicated queue. `inherit_pause` then creates
-    // the queue as a paused one, before this push would create it as a running one (protocol rule 63). The check asks
-    // the leader, so it is not repeated for every push.
-    let is_known = backend.known_queues.with(|names| names.contains(&name));
-    if !is_known {
-        inherit_pause(queues.replicated.client(), &*queues.local, &name).await?;
-        backend.known_queues.with(|names| names.insert(name));
-    }
 
     let outcome = push.await?;
     if matches!(outcome, PushOutcome::Known { state: Some(JobState::Failed), .. }) {
@@ -315,12 +265,7 @@ pub(super) async fn set_limits(
     let queues = queues(backend)?;
 
     // Limits are set by opening the queue with them. No job is pushed, so the type of the jobs does not matter.
-    let mut open = OpenJobs::<()>::new(
-        backend.node.clone(),
-        queues.replicated.clone(),
-        queues.local.clone(),
-        name.as_str(),
-    );
+    let mut open = OpenJobs::<()>::new(backend.node.clone(), queues.clone(), name.as_str());
     if params.flag("clear")? {
         open = open.clear_limits();
     }
@@ -344,7 +289,7 @@ pub(super) async fn set_limits(
         _ => Problem::refused(error),
     })?;
 
-    let status = queues.replicated.client().status(name).await?;
+    let status = queues.client().status(name).await?;
     let limits = status.map(|status| status.limits).unwrap_or_default();
     Ok(json(StatusCode::OK, &json!({"limits": limits})))
 }
@@ -361,7 +306,7 @@ pub(super) async fn job(
     let id = job_id(id).map_err(|why| Problem::invalid(format!("the id of the job: {why}")))?;
 
     let queues = queues(backend)?;
-    let client = queues.replicated.client();
+    let client = queues.client();
     let status = if !client.is_in_use().await? {
         // A cluster that has never had a queue has no leader to ask.
         JobStatus::Unknown
@@ -395,7 +340,7 @@ pub(super) async fn job(
     Ok(json(StatusCode::OK, &job))
 }
 
-/// Returns the state of a replicated queue, or fails with the status 404 if there is none.
+/// Returns the state of a queue, or fails with the status 404 if there is none.
 pub(super) async fn check_exists(
     client: &Client,
     queue: &Namespace,
@@ -405,22 +350,24 @@ pub(super) async fn check_exists(
     {
         return Ok(status);
     }
-    Err(Problem::new(StatusCode::NOT_FOUND, "there is no such replicated queue"))
+    Err(Problem::new(StatusCode::NOT_FOUND, "there is no such queue"))
 }
 
 /// Returns the queues of the node, or fails with the status 503 if the node has stopped.
-pub(super) fn queues(backend: &Backend) -> Result<Queues, Problem> {
-    Queues::of(backend).ok_or_else(|| Problem::unavailable("the node has stopped"))
+pub(super) fn queues(backend: &Backend) -> Result<Arc<Replicated>, Problem> {
+    backend
+        .replicated
+        .upgrade()
+        .ok_or_else(|| Problem::unavailable("the node has stopped"))
 }
 
 impl From<PushError<JsonBody>> for Problem {
     fn from(error: PushError<JsonBody>) -> Self {
         match error {
             PushError::Unconfirmed { .. } => Self::unconfirmed(error),
-            PushError::NoQuorum { .. }
-            | PushError::NoKeeper { .. }
-            | PushError::Disk { .. }
-            | PushError::Full { .. } => Self::unavailable(error),
+            PushError::NoQuorum { .. } | PushError::Disk { .. } | PushError::Full { .. } => {
+                Self::unavailable(error)
+            }
             PushError::TooLarge { .. } => Self::new(StatusCode::PAYLOAD_TOO_LARGE, error),
             _ => Self::refused(error),
         }

@@ -28,7 +28,7 @@ pub(super) async fn answer(
         .map_err(|_| Problem::invalid("the schedule is not UTF-8"))?;
 
     let queues = queues(backend)?;
-    let client = queues.replicated.client();
+    let client = queues.client();
     check_exists(client, queue).await?;
 
     match route {

@@ -23,7 +23,7 @@ pub(super) async fn publish(
 ) -> Result<Answer, Problem> {
     let key_id = id_of_key(&name, headers)?;
     let mut warnings = key_warnings(&params, headers);
-    let topic = Topic::new(backend.node.clone(), queues(backend)?.replicated, name.as_str());
+    let topic = Topic::new(backend.node.clone(), queues(backend)?, name.as_str());
     let topic = topic.map_err(Problem::invalid)?;
 
     let after = params.take("after", delay)?.unwrap_or_default();

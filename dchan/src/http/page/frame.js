@@ -123,7 +123,7 @@ function feedStatus() {
 
 function heading({ section, title, badges, tools }) {
   const field = { id: "find", label: "Find a job by id", shortcut: "j", required: "" };
-  const hasJobs = snapshot.channels.some((channel) => channel.replicated);
+  const hasJobs = snapshot.channels.some((channel) => channel.queue);
   return el("div.heading",
     DETAIL_VIEWS.has(route().kind) && el("a.parent", { href: address(section) }, capitalized(section)),
     el("h1", { tabindex: -1, dir: "auto" }, title),

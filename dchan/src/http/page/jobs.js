@@ -1,4 +1,4 @@
-// The jobs of replicated queues: lists, the search for an id, and one job. They come from `browse.rs`.
+// The jobs of queues: lists, the search for an id, and one job. They come from `browse.rs`.
 
 /** The server's last answer, { jobs, … } or { error }, with the address that it is for and its time. A search has several. */
 let loaded = {};
@@ -151,8 +151,8 @@ const dueCell = (job) => job.after_batch ? "after its batch" : el("span", { titl
 function jobView({ name, id }) {
   const { jobs, content, isPartial } = loadedJobs();
   const notice = jobsNotice(isSearch()
-    ? `No job in a replicated queue has an id like ${id}. A job that is over is found only by its whole id.`
-    : `There is no job ${id} in a replicated queue, or it has been over for so long that its outcome is forgotten.`);
+    ? `No job has an id like ${id}. A job that is over is found only by its whole id.`
+    : `There is no job ${id}, or it has been over for so long that its outcome is forgotten.`);
   if (name) return { ...queueFrame(name, null, notice ? card({}, notice) : jobCards(jobs[0], content)), tools: null };
 
   const found = notice ?? table({

@@ -24,7 +24,7 @@ function welcomeCard() {
     icon("queues"),
     el("h2", "No queues yet"),
     el("p.soft", prose("A queue appears here when a program opens it with `node.jobs`. Or try it in a terminal:")),
-    el("pre", unbroken("seq 10 | dchan push numbers --replicated"), "\ndchan work numbers -- echo got {}"));
+    el("pre", unbroken("seq 10 | dchan push numbers"), "\ndchan work numbers -- echo got {}"));
 }
 
 /** The last hour of these queues together, and their jobs in each state. */
@@ -45,20 +45,17 @@ function activityCard(queues) {
 function hourCard(queues) {
   const heading = { id: "hour", title: lacksLeader() ? "Last hour, as last seen" : "Last hour" };
   const recorded = queues.filter((queue) => queue.past_done && queue.past_failed);
-  const cause = queues.some((queue) => queue.incomplete) ? "the queues have a leader" : "all nodes run dchan 0.6";
-  if (!recorded.length) return card(heading, empty(`The history is unknown until ${cause}.`));
+  if (!recorded.length) return card(heading, empty("The history is unknown until the queues have a leader."));
 
   const series = {
     done: hourOf(recorded.map((queue) => queue.past_done)),
     failed: hourOf(recorded.map((queue) => queue.past_failed)),
   };
-  const missing = queues.length - recorded.length;
-  const footer = missing > 0 && el("footer", `This lacks ${counted(missing, "queue")} until ${cause}.`);
-  if (sum(series.done) + sum(series.failed) === 0) return card(heading, empty("No finished jobs are on record."), footer);
+  if (sum(series.done) + sum(series.failed) === 0) return card(heading, empty("No finished jobs are on record."));
 
   const legend = Object.entries(series).map(([name, hour]) =>
     el("span", el("i.dot", { class: name }), el("strong", whole(sum(hour))), ` ${name}`));
-  return card({ ...heading, title: [heading.title, el("small", "jobs per minute")], aside: el("div.legend", legend) }, barChart(series), footer);
+  return card({ ...heading, title: [heading.title, el("small", "jobs per minute")], aside: el("div.legend", legend) }, barChart(series));
 }
 
 function queuesCard(queues, first) {
@@ -125,7 +122,7 @@ function stateColumn(state, css) {
     css,
     hint: STATE_HINTS[state],
     value: (queue) => jobCount(queue, state),
-    href: (queue) => queue.replicated && listAddress({ channel: queue.name, state }),
+    href: (queue) => queue.queue && listAddress({ channel: queue.name, state }),
   });
 }
 

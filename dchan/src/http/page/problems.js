@@ -40,7 +40,7 @@ const SECTION_OF_PROBLEM = {
 };
 
 /** A description that begins otherwise begins with a name, which must keep its case. */
-const SENTENCE_START = /^(the|all jobs|some jobs|jobs of|a job|a receiver|no founder|workers cannot) /;
+const SENTENCE_START = /^(the|all jobs|some jobs|jobs of|a job|a receiver|workers cannot) /;
 
 function problemsCard(troubles) {
   if (!troubles.length) return null;
@@ -108,7 +108,7 @@ function remedy({ kind, cells }, queue) {
   }
 
   const state = STATE_OF_PROBLEM[kind];
-  if (!state || !queue?.replicated) return null;
+  if (!state || !queue) return null;
   return el("a.button", { href: listAddress({ channel: queue.name, state }) }, `${capitalized(state)} jobs`);
 }
 

@@ -31,9 +31,9 @@ function queueFrame(name, tab, content) {
   return {
     section: "queues",
     title: name,
-    badges: queue?.queue && [!queue.replicated && badge("local"), queue.paused && badge("paused", "level1")],
+    badges: queue?.paused && badge("paused", "level1"),
     tools: queue?.queue && pauseButton(queue),
-    content: [queue?.replicated && queueTabs(queue, tab), content],
+    content: [queue?.queue && queueTabs(queue, tab), content],
   };
 }
 
@@ -114,7 +114,7 @@ function reasonsCard(queue) {
   if (!queue.reasons.length) return null;
 
   const href = listAddress({ channel: queue.name, state: "failed" });
-  const aside = queue.replicated && el("a", { href }, "List all");
+  const aside = el("a", { href }, "List all");
   const others = queue.failed - sum(queue.reasons.map((reason) => reason.count));
   // Links scroll to this card, which takes the heading with the queue's name off the screen.
   const title = el("span", "Failed jobs of ", el("bdi", queue.name), " by reason");
@@ -123,7 +123,7 @@ function reasonsCard(queue) {
     others > 0 && el("footer", `With other reasons, or not counted yet: ${counted(others, "job")}`));
 }
 
-function reasonGroup({ name: channel, replicated }, { reason, count, jobs, cursor }) {
+function reasonGroup({ name: channel }, { reason, count, jobs, cursor }) {
   // The cursor limits a change to the jobs that were counted.
   const seen = { channel, reason, cursor };
   const header = el("header",
@@ -140,8 +140,7 @@ function reasonGroup({ name: channel, replicated }, { reason, count, jobs, curso
     first: 3,
     keyOf: (job) => job.id,
     columns: [
-      // Only the jobs of replicated queues have views.
-      { head: "Latest jobs", css: "text code", cell: (job) => line(job.job || job.id, replicated && jobAddress(job)) },
+      { head: "Latest jobs", css: "text code", cell: (job) => line(job.job || job.id, jobAddress(job)) },
       numberColumn("Attempts", "attempts", { css: "from500" }),
       numberColumn("Pushed", "ago", { format: ago, css: "from500" }),
       buttonColumn(jobButtons),

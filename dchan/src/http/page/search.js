@@ -77,13 +77,13 @@ async function* searchList(signal) {
   }
 }
 
-/** Looks for a short id in each replicated queue. Yields as `scan` does. */
+/** Looks for a short id in each queue. Yields as `scan` does. */
 async function* searchShortId(id, signal) {
   const { channels, error } = await ask("snapshot", signal);
   if (error) return yield { error };
 
   const jobs = [];
-  for (const { name: queue } of channels.filter((channel) => channel.replicated)) {
+  for (const { name: queue } of channels.filter((channel) => channel.queue)) {
     let from;
     do {
       const step = await ask(`browse/short-id?${query({ queue, id, from })}`, signal);

@@ -27,9 +27,9 @@ async function request(path, { body, signal }) {
   // Only a proxy or a login answers so.
   if (!text || type.startsWith("text/html")) return { ok: false, text: `unexpected answer with the status ${status}`, status };
 
-  // Behind a load balancer, the page may have come from another node.
+  // A node that was built without the feature `queue` shows the queues, but has no routes for their jobs.
   const lacksRoute = path !== "act" && (status === 404 || status === 405);
-  return { ok, text: lacksRoute ? "the node that has answered lacks this feature: upgrade it" : text, status };
+  return { ok, text: lacksRoute ? "the node that has answered lacks this feature" : text, status };
 }
 
 /** Returns the JSON at a path, or { error, unconfirmed }. An unconfirmed request may have had its effect. */

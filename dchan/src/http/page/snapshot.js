@@ -42,7 +42,7 @@ function receive(answer) {
 /** Without a leader, the server keeps the queues but not their batches and topics. The batches would seem to have ended. */
 function keepLastSeen(next) {
   const isFromLeader = next.copies.length > 0 || next.batches.length > 0 || next.topics.length > 0;
-  if (isFromLeader || !next.channels.some((channel) => channel.replicated)) return;
+  if (isFromLeader || !next.channels.some((channel) => channel.queue)) return;
 
   next.batches = snapshot.batches;
   next.batch_count = snapshot.batch_count;

@@ -1,9 +1,7 @@
-//! Detects nodes that are no longer in the view, and the jobs that are stranded on their disks.
+//! Detects nodes that are no longer in the view.
 
 use std::collections::BTreeMap;
 
-#[cfg(feature = "queue")]
-pub(in crate::overview) use self::stranded::{stranded_unknown, with_stranded};
 use super::{Kind, Trouble, cluster::SILENT_SECONDS, list};
 use crate::overview::{NodeRow, Snapshot, parts::Parts, units::time};
 
@@ -38,60 +36,4 @@ pub(super) fn lost(snapshot: &Snapshot, parts: &Parts<'_>) -> Option<Trouble> {
     };
     let trouble = Trouble::new(Kind::Lost, what).why(why).todo(todo);
     Some(trouble.on_each("node", &addrs))
-}
-
-#[cfg(feature = "queue")]
-mod stranded {
-    use dchan_jobs::QueueError;
-    use dchan_local_queue::StrandedJobs;
-
-    use super::*;
-    use crate::overview::troubles::{RESTART_TIME, count, quoted};
-
-    /// Adds one problem for each address at which a node has left jobs behind.
-    pub(in crate::overview) fn with_stranded(
-        mut troubles: Vec<Trouble>,
-        stranded: &[StrandedJobs],
-    ) -> Vec<Trouble> {
-        let mut nodes = BTreeMap::<&str, Vec<&StrandedJobs>>::new();
-        for jobs in stranded {
-            nodes.entry(jobs.addr.as_str()).or_default().push(jobs);
-        }
-
-        troubles.extend(nodes.into_iter().map(|(addr, queues)| out_of_reach(addr, &queues)));
-        troubles
-    }
-
-    /// Reports that none of the nodes that remember stranded jobs has answered.
-    pub(in crate::overview) fn stranded_unknown(error: &QueueError) -> Trouble {
-        let what = "no founder or keeper tells whether jobs are out of reach".into();
-        Trouble::new(Kind::StrandedUnknown, what)
-            .why(format!("Their last answer is shown, if any. {}", quoted(&error.to_string())))
-            .todo("Check that the founders are running and reachable from here.")
-    }
-
-    /// `queues` is sorted by name, and not empty.
-    fn out_of_reach(addr: &str, queues: &[&StrandedJobs]) -> Trouble {
-        let jobs = queues.iter().map(|queue| queue.count() as u64).fold(0, u64::saturating_add);
-        let mut names: Vec<_> = queues.iter().map(|queue| queue.queue.as_str()).collect();
-        names.dedup();
-        let verb = if jobs == 1 { "is" } else { "are" };
-        let what =
-            format!("{} of {} on {addr} {verb} out of reach", count(jobs, "job"), list(&names));
-
-        let has_shut_down = queues.iter().all(|queue| queue.has_shut_down);
-        let absent_for = queues.iter().map(|queue| queue.absent_for).max().unwrap_or_default();
-        let may_be_restarting = has_shut_down && absent_for < RESTART_TIME;
-
-        let why = format!(
-            "The node {} {} ago. Its jobs do not run until its data directory is back.",
-            if has_shut_down { "shut down" } else { "was lost" },
-            time(absent_for.as_secs_f64())
-        );
-        let trouble = Trouble::new(Kind::Stranded, what)
-            .critical_if(!may_be_restarting)
-            .why(why)
-            .todo("Start it again, or give the jobs up with `dchan jobs --forget ADDR`.");
-        trouble.on_each("channel", &names).on("node", addr)
-    }
 }

@@ -43,10 +43,7 @@ fn explains(cause: &Trouble, effect: &Trouble, nodes: &[NodeRow], known: &Known)
     let shares_row = effect.on.iter().any(|row| cause.on.contains(row));
     match kinds {
         (Kind::NoLeader, Kind::QueuesNoLeader) => true,
-        (
-            Kind::NoLeader | Kind::QueuesNoLeader,
-            Kind::FounderDown | Kind::CopyMissing | Kind::StrandedUnknown,
-        ) => true,
+        (Kind::NoLeader | Kind::QueuesNoLeader, Kind::FounderDown | Kind::CopyMissing) => true,
         (Kind::NoLeader | Kind::QueuesNoLeader, Kind::Silent) => is_dead_founder(effect, nodes),
         (Kind::CopyMissing, Kind::Silent) => shares_row && is_dead_founder(effect, nodes),
         (Kind::CopyMissing, Kind::FounderDown) => shares_row,

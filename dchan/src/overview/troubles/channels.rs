@@ -2,7 +2,7 @@
 //!
 //! `row` has the totals of a channel, and `parts` the reports of the single nodes. `arrived` and `done` of a channel
 //! are per second, but `done` of a worker is per minute. `places` is a worker's number of slots, and 0 marks a plain
-//! receiver. Only a replicated queue has a `dispatch`, with its limits and schedules.
+//! receiver. Only a queue has a `dispatch`, with its limits and schedules.
 
 use dchan_report::internal::QueueReport;
 
@@ -22,10 +22,9 @@ const GROWTH_FACTOR: f64 = 1.02;
 const MIN_SKIPPED: u64 = 3;
 
 pub(super) fn find(row: &ChannelRow, parts: Option<&ChannelParts<'_>>) -> Vec<Trouble> {
-    let queue = parts.and_then(ChannelParts::replicated);
+    let queue = parts.and_then(|parts| parts.queue);
 
     let mut troubles = Vec::new();
-    troubles.extend(refused(row, parts));
     troubles.extend(paused(row));
     troubles.extend(no_workers(row, queue));
     if let Some(queue) = queue {
@@ -47,21 +46,6 @@ pub(super) fn find(row: &ChannelRow, parts: Option<&ChannelParts<'_>>) -> Vec<Tr
     troubles
 }
 
-/// Reports the first node whose queue accepts no jobs, such as for a full disk.
-fn refused(row: &ChannelRow, parts: Option<&ChannelParts<'_>>) -> Option<Trouble> {
-    let mut queues = parts?.queues.iter();
-    let (node, refusal) =
-        queues.find_map(|(node, queue)| Some((*node, queue.refusal.as_ref()?)))?;
-
-    let what = format!("{node} is rejecting new jobs for {}", row.name);
-    let trouble = Trouble::new(Kind::DiskFull, what)
-        .on("channel", &row.name)
-        .on("node", node)
-        .why(quoted(refusal))
-        .todo("Free disk space or fix the reported error. Do not delete queue files.");
-    Some(trouble)
-}
-
 /// Reports jobs that wait although workers have free slots, because the leader has no memory for their contents.
 fn lacks_memory(row: &ChannelRow) -> Option<Trouble> {
     if row.dispatch.held_back_by != "max_memory" {
@@ -80,7 +64,7 @@ fn lacks_memory(row: &ChannelRow) -> Option<Trouble> {
 /// Reports the jobs that no worker could decode at their last attempt.
 fn unreadable(row: &ChannelRow, parts: Option<&ChannelParts<'_>>) -> Option<Trouble> {
     let parts = parts?;
-    let jobs: usize = parts.queues.iter().map(|(_, queue)| queue.unreadable).sum();
+    let jobs = parts.queue?.unreadable;
     if jobs == 0 {
         return None;
     }

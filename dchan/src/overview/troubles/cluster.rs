@@ -6,8 +6,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dchan_report::internal::STUCK_MOVE;
-
 use super::{Kind, RESTART_TIME, Trouble, count, list};
 use crate::overview::{
     LinkRow, NodeRow, Snapshot,
@@ -34,11 +32,6 @@ pub(super) fn find(snapshot: &Snapshot, parts: &Parts<'_>) -> Vec<Trouble> {
     for (node, report) in &parts.nodes {
         if let Some(fault) = &report.fault {
             troubles.push(node_fault(node, fault));
-        }
-    }
-    for (node, report) in &parts.nodes {
-        for (queue, fault) in &report.queue_faults {
-            troubles.push(queue_fault(node, queue, fault));
         }
     }
     troubles.extend(copies(parts));
@@ -145,7 +138,7 @@ pub(super) fn may_be_restarting(addr: &str, parts: &Parts<'_>) -> bool {
         return false;
     };
 
-    // The node that has missed it the longest is right, as the others may have started later. Release 0.6 does not tell.
+    // The node that has missed it the longest is right, as the others may have started later.
     let mut seconds = None;
     for (_, report) in &parts.nodes {
         if report.losses.iter().any(|loss| loss.node == founder.id) {
@@ -194,8 +187,8 @@ fn copies(parts: &Parts<'_>) -> impl Iterator<Item = Trouble> + use<> {
         Trouble::new(Kind::Copied, what)
             .on("node", &addr)
             .on("node", &of)
-            .why("One data directory is a copy of the other. Jobs that are in both run twice.")
-            .todo("Stop one of the two, and give it a new identity. Keep its queues.")
+            .why("One data directory is a copy of the other.")
+            .todo("Stop one of the two, and give it a new identity. Keep its files.")
     })
 }
 
@@ -205,22 +198,6 @@ fn node_fault(node: &str, fault: &str) -> Trouble {
         // The fault is not shortened, because it contains instructions.
         .why(format!("“{fault}”"))
         .todo("Fix the reported fault. Restart the node if it says so.")
-}
-
-fn queue_fault(node: &str, queue: &str, fault: &str) -> Trouble {
-    let (what, fault) = match fault.strip_prefix(STUCK_MOVE) {
-        Some(why) => {
-            (format!("jobs of {queue} on {node} cannot move into the replicated queue"), why)
-        }
-        None => (format!("the queue {queue} on {node} is damaged or cannot be opened"), fault),
-    };
-
-    // The fault is not shortened, because it contains instructions.
-    Trouble::new(Kind::QueueFault, what)
-        .on("channel", queue)
-        .on("node", node)
-        .why(format!("“{fault}”"))
-        .todo("Fix the reported error. Do not delete the queue's files: they hold jobs.")
 }
 
 fn silence(node: &NodeRow) -> Trouble {

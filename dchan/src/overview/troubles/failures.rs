@@ -7,7 +7,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use dchan_core::{JobId, internal::retry::Cause};
-use dchan_report::internal::{FailureReport, are_reasons_alike, group_reasons, reason_matches};
+use dchan_report::internal::{
+    FailureReport, QueueReport, are_reasons_alike, group_reasons, reason_matches,
+};
 
 use super::{Kind, Trouble, count, jobs_command, quoted};
 use crate::overview::{ChannelRow, ReasonRow, WorkerRow, parts::ChannelParts, units::short};
@@ -28,7 +30,6 @@ const MAX_QUOTED_REASONS: usize = 3;
 #[derive(Clone, Copy)]
 struct Worker<'a> {
     row: &'a WorkerRow,
-    /// Empty for a worker of release 0.3.
     failures: &'a [FailureReport],
 }
 
@@ -48,7 +49,7 @@ struct Retries {
 pub(super) fn find(row: &ChannelRow, parts: Option<&ChannelParts<'_>>) -> Vec<Trouble> {
     let (failing, others): (Vec<_>, Vec<_>) =
         workers(row, parts).into_iter().partition(|worker| worker.is_failing());
-    let retries = parts.and_then(Retries::most_frequent);
+    let retries = parts.and_then(|parts| Retries::most_frequent(parts.queue?));
 
     let Some(Blame { mut troubles, workers }) = blame(row, &failing, &others) else {
         return warnings(row, &failing, retries.as_ref());
@@ -138,11 +139,6 @@ fn different_jobs(workers: &[Worker<'_>], include: impl Fn(&FailureReport) -> bo
     let mut known = BTreeSet::<JobId>::new();
     let mut unknown = 0;
     for worker in workers {
-        // Release 0.3 reports no single failures, so its workers are assumed to have failed at many jobs.
-        if worker.failures.is_empty() {
-            unknown += MANY_JOBS;
-        }
-
         for failure in worker.streak().filter(|failure| include(failure)) {
             match failure.job {
                 Some(job) => {
@@ -178,7 +174,7 @@ impl<'a> Worker<'a> {
             failure.is_deliberate
                 && queue.reasons.iter().any(|row| reason_matches(&row.reason, reason))
         };
-        !self.failures.is_empty() && self.streak().all(is_reported)
+        self.streak().all(is_reported)
     }
 
     /// Whether a failure is this worker's fault. It is not if the worker has refused or postponed the job on purpose,
@@ -252,10 +248,6 @@ fn streak_reasons(workers: &[Worker<'_>]) -> Vec<(String, usize)> {
         reasons.extend(
             worker.streak().filter_map(|failure| Some((failure.reason.as_deref()?, 1, ()))),
         );
-        if worker.failures.is_empty() {
-            // Release 0.3 tells only the last reason.
-            reasons.push((&worker.row.reason, worker.row.fails_in_row as usize, ()));
-        }
     }
     group_reasons(reasons)
         .into_iter()
@@ -373,25 +365,9 @@ fn may_kill_workers(row: &ReasonRow) -> bool {
 
 impl Retries {
     /// Returns the most frequent reason for which jobs wait for a retry, if many do.
-    fn most_frequent(parts: &ChannelParts<'_>) -> Option<Self> {
-        let mut retried = Vec::new();
-        for (_, queue) in &parts.queues {
-            let Some((reason, jobs)) = &queue.retried else {
-                continue;
-            };
-
-            // A local queue gives a reason to the jobs that no worker can decode, which are the problem `unreadable`.
-            let are_unreadable = !queue.is_replicated && *jobs <= queue.unreadable;
-            // A leader of release 0.7 or before counts the jobs that are part of the problem `workers-die`.
-            let are_lost_in_loop = queue.crash_loop.is_some() && Cause::of(reason).is_loss();
-            if !are_unreadable && !are_lost_in_loop {
-                retried.push((&**reason, *jobs, ()));
-            }
-        }
-
-        let largest = group_reasons(retried).into_iter().next()?;
-        (largest.count >= MANY_RETRIES)
-            .then_some(Self { reason: largest.reason, jobs: largest.count })
+    fn most_frequent(queue: &QueueReport) -> Option<Self> {
+        let (reason, jobs) = queue.retried.clone()?;
+        (jobs >= MANY_RETRIES).then_some(Self { reason, jobs })
     }
 
     fn trouble(&self, row: &ChannelRow) -> Trouble {

@@ -48,7 +48,8 @@ kinds! {
     Fault: "fault", Critical;
     CopyFault: "copy-fault", Critical;
     Copied: "copied", Critical;
-    QueueFault: "queue-fault", Critical;
+    MoveDamaged: "move-damaged", Critical;
+    MoveRefused: "move-refused", Critical;
     CopyDiverged: "copy-diverged", Critical;
     DiskFull: "disk-full", Critical;
     MemoryFull: "memory-full", Critical;
@@ -74,13 +75,11 @@ kinds! {
     DiskLow: "disk-low", Warning;
     SlowDisk: "slow-disk", Warning;
     NoVote: "no-vote", Warning;
-    Stranded: "stranded", WarningOrCritical;
-    StrandedUnknown: "stranded-unknown", Warning;
+    MoveWaits: "move-waits", Warning;
     Lost: "lost", Warning;
     OutboxWaits: "outbox-waits", Warning;
     OutboxErrors: "outbox-errors", Warning;
     NoSubscriber: "no-subscriber", Warning;
-    FieldNames: "field-names", Warning;
     JobsFail: "jobs-fail", Warning;
     Failed: "failed", Warning;
     Behind: "behind", Warning;
@@ -94,7 +93,9 @@ kinds! {
     Link: "link", Warning;
     Clock: "clock", Warning;
     Paused: "paused", Warning;
-    OneDisk: "one-disk", Hint;
+    LocalCopies: "local-copies", Warning;
+    Moving: "moving", Hint;
+    ManyMoves: "many-moves", Hint;
     SetAside: "set-aside", Hint;
     ManyChannels: "many-channels", Hint;
 }

@@ -14,6 +14,7 @@ mod commands;
 mod failures;
 mod kind;
 mod lasting;
+mod moves;
 mod observer;
 mod outboxes;
 mod receivers;
@@ -28,8 +29,6 @@ mod workers;
 
 use std::time::Duration;
 
-#[cfg(feature = "queue")]
-pub(super) use self::absent::{stranded_unknown, with_stranded};
 use self::kind::Severity;
 pub(super) use self::{
     absent::is_undecided, causes::merge_effects, kind::Kind, lasting::Debouncer,
@@ -57,6 +56,7 @@ pub(super) fn find(snapshot: &Snapshot, parts: &Parts<'_>) -> Vec<Trouble> {
     let mut troubles = cluster::find(snapshot, parts);
     troubles.extend(absent::lost(snapshot, parts));
     troubles.extend(replicated::find(snapshot, parts));
+    troubles.extend(moves::find(parts));
     troubles.extend(shared_name::find(parts));
     troubles.extend(commands::find(parts));
     troubles.extend(clocks::find(parts));
@@ -72,6 +72,7 @@ pub(super) fn find(snapshot: &Snapshot, parts: &Parts<'_>) -> Vec<Trouble> {
         troubles.extend(services::find(row, parts.services.get(&*row.name)));
     }
 
+    moves::name_pauses(&mut troubles, parts);
     room::name_set_aside(&mut troubles, parts);
     sort(&mut troubles);
     troubles
@@ -79,7 +80,7 @@ pub(super) fn find(snapshot: &Snapshot, parts: &Parts<'_>) -> Vec<Trouble> {
 
 /// Returns the advice about things that are no problem yet.
 pub(super) fn hints(parts: &Parts<'_>) -> Vec<Trouble> {
-    let mut hints = replicated::hints(parts);
+    let mut hints = moves::hints(parts);
     hints.extend(room::set_aside(parts));
     hints
 }
@@ -178,11 +179,16 @@ fn shortened(line: &str) -> String {
     }
 }
 
-/// Returns the command `dchan jobs` for a queue, in a form that is safe to paste into a shell.
+/// Returns the command `dchan jobs` for a queue.
 fn jobs_command(queue: &str, options: &[&str]) -> String {
+    queue_command("jobs", queue, options)
+}
+
+/// Returns a command that takes the name of a queue, in a form that is safe to paste into a shell.
+fn queue_command(command: &str, queue: &str, options: &[&str]) -> String {
     let name = shell_quoted(queue);
 
-    let mut words = vec!["dchan", "jobs"];
+    let mut words = vec!["dchan", command];
     if queue.starts_with('-') {
         // The name would be taken for an option.
         words.extend(options);

@@ -18,7 +18,7 @@ pub(in crate::overview) fn blame_stall(
     let found = troubles.len();
     troubles.retain(|trouble| match Kind::of(trouble) {
         Some(Kind::Silent) => !trouble.on.iter().any(|row| rows.contains(row)),
-        Some(Kind::NoLeader | Kind::QueuesNoLeader | Kind::StrandedUnknown) => !is_founder_doubtful,
+        Some(Kind::NoLeader | Kind::QueuesNoLeader) => !is_founder_doubtful,
         _ => true,
     });
     if troubles.len() < found {

@@ -1,21 +1,16 @@
-//! Detects receivers that block broadcasts or relay them slowly, and receivers that match fields by position instead of by name.
+//! Detects receivers that block broadcasts or relay them slowly.
 
 use std::collections::{BTreeMap, BTreeSet};
-
-use dchan_report::internal::PositionalReport;
 
 use super::{Kind, Trouble};
 use crate::overview::{parts::Parts, units::time};
 
 /// A receiver blocks broadcasts once it has received nothing for this many seconds.
 const STALLED_SECONDS: f64 = 5.0;
-/// Fields that were matched by position are shown for so many seconds after the last such message.
-const POSITIONAL_SHOWN_SECONDS: f64 = 3600.0;
 
 pub(super) fn find(parts: &Parts<'_>) -> Vec<Trouble> {
     let mut troubles = stalls(parts);
     troubles.extend(slow_relays(parts));
-    troubles.extend(positional_matches(parts));
     troubles
 }
 
@@ -42,21 +37,6 @@ fn slow_relays(parts: &Parts<'_>) -> Vec<Trouble> {
     relays.into_iter().map(|(channel, node)| slow_relay(channel, node)).collect()
 }
 
-/// Returns one problem for each channel or service and receiving node, however many types are affected.
-fn positional_matches(parts: &Parts<'_>) -> Vec<Trouble> {
-    let mut matches = BTreeMap::new();
-    for (node, report) in &parts.nodes {
-        for found in report.positional.iter().filter(|found| found.age < POSITIONAL_SHOWN_SECONDS) {
-            matches.entry((found.is_service, &*found.name, *node)).or_insert(found);
-        }
-    }
-
-    matches
-        .into_iter()
-        .map(|((.., node), found)| by_position(node, found))
-        .collect()
-}
-
 fn holds_up(channel: &str, node: &str, seconds: f64) -> Trouble {
     let what = format!("a receiver on {node} is blocking the broadcasts of {channel}");
     Trouble::new(Kind::HoldsUp, what)
@@ -76,18 +56,4 @@ fn slow_relay(channel: &str, node: &str) -> Trouble {
         .on("node", node)
         .why("It passed them on much more slowly than the sender could, so it relays nothing for now.")
         .todo("Check its network and CPU, or set `broadcasts.relay = false` (`--no-relay`) on it.")
-}
-
-fn by_position(node: &str, found: &PositionalReport) -> Trouble {
-    let name = if found.name.is_empty() {
-        "a private channel"
-    } else {
-        &found.name
-    };
-    let what = format!("{node} matches fields of {name} by position, because their names differ");
-    Trouble::new(Kind::FieldNames, what)
-        .on(if found.is_service { "service" } else { "channel" }, &found.name)
-        .on("node", node)
-        .why(format!("{}.", found.description))
-        .todo("Renamed field: add `#[serde(alias)]`. Replaced: set `strict_field_names`.")
 }

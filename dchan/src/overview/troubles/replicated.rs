@@ -1,4 +1,4 @@
-//! Detects problems of the replicated queues and their replicas, and queues that could be replicated.
+//! Detects problems of the replicated queues and their replicas.
 //!
 //! The leader of the replicated queues lists their replicas. A replica has `founder` set if
 //! it is the present replica of a founder, and `votes` if it counts towards a majority. It is *missing* if its node does
@@ -15,14 +15,12 @@ use super::{
     list, room,
 };
 use crate::overview::{
-    CopyRow, CopyState, NodeRow, Snapshot,
-    parts::{ChannelParts, Parts},
-    replicated::Replicated,
+    CopyRow, CopyState, NodeRow, Snapshot, parts::Parts, replicated::Replicated,
 };
 
 /// The leader may need this many seconds to notice that a founder has started.
 const START_SECONDS: f64 = 10.0;
-/// How the fault of a founder that has not been sent a replica begins, in all releases.
+/// How the fault of a founder that has not been sent a replica begins.
 const AWAITS_REPLICA: &str = "this founder has no copy";
 /// How the leader's remedy for a shortage begins, whatever keeps the jobs in that queue.
 const RUN_WORKERS: &str = "Run workers for the largest queue";
@@ -99,34 +97,6 @@ fn is_explained(
     }
 }
 
-/// Names the queues whose jobs lie on one disk, if three founders could keep them.
-pub(super) fn hints(parts: &Parts<'_>) -> Vec<Trouble> {
-    let can_replicate = parts.founders.iter().all(|founder| {
-        let mut nodes = parts.nodes.iter();
-        nodes.any(|(node, report)| *node == founder.addr.as_str() && report.replica.is_some())
-    });
-    if parts.founders.len() < 3 || !can_replicate {
-        return Vec::new();
-    }
-
-    let exposed = parts.channels.iter().filter(|(_, channel)| has_jobs_on_one_disk(channel));
-    let names: Vec<&str> = exposed.map(|(name, _)| *name).collect();
-    if names.is_empty() {
-        return Vec::new();
-    }
-
-    let what = format!("the jobs of {} lie on one disk", list(&names));
-    let why = format!(
-        "They are lost with that disk, although {} founders could keep them.",
-        parts.founders.len()
-    );
-    let hint = Trouble::new(Kind::OneDisk, what)
-        .on_each("channel", &names)
-        .why(why)
-        .todo("Run `dchan jobs NAME --replicate`, or open it with `node.jobs`.");
-    vec![hint]
-}
-
 /// Reports the queues whose restore is unfinished or, if there are none, those that wait to be resumed after it.
 fn restore(snapshot: &Snapshot) -> Option<Trouble> {
     // `restored` is `None` outside of a restore, `false` while the queue lacks jobs of its backup, and `true` from then
@@ -149,22 +119,12 @@ fn restore(snapshot: &Snapshot) -> Option<Trouble> {
     Some(trouble.critical_if(!is_whole).on_each("channel", &names))
 }
 
-/// Whether the channel has a local queue that is in use, and whose jobs no other node stores as well.
-fn has_jobs_on_one_disk(channel: &ChannelParts<'_>) -> bool {
-    channel.queues.iter().any(|(_, queue)| {
-        let counts =
-            [queue.counts.waiting, queue.counts.delayed, queue.counts.running, queue.counts.failed];
-        let is_in_use = counts != [0; 4] || queue.pushed > 0.0;
-        !queue.is_replicated && !queue.has_copies && is_in_use
-    })
-}
-
 fn fault_of(report: &Report) -> Option<&str> {
     report.replica.as_ref()?.fault.as_deref()
 }
 
-/// Returns the cause of a node's fault. A founder that waits for a replica cannot know why it gets none, and earlier
-/// releases guess that there is no leader. If there is a leader, its reason for the missing replica is used instead.
+/// Returns the cause of a node's fault. A founder that waits for a replica cannot know why it gets none. If there is
+/// a leader, its reason for the missing replica is used instead.
 fn cause<'a>(parts: &Parts<'a>, node: &str, fault: &'a str) -> &'a str {
     let leader = parts.replicated.and_then(|replicated| replicated.leader.as_ref());
     let replicas = leader.map_or(&[][..], |leader| &leader.copies);
@@ -337,7 +297,7 @@ fn remedy(report: &ShortageReport, snapshot: &Snapshot, parts: &Parts<'_>) -> St
         return report.remedy.clone();
     };
 
-    let queue = parts.channels.get(&*row.name).and_then(ChannelParts::replicated);
+    let queue = parts.channels.get(&*row.name).and_then(|channel| channel.queue);
     if let Some(advice) = queue.and_then(|queue| room::advice_if_abandoned(row, queue)) {
         return advice;
     }
@@ -430,15 +390,15 @@ mod tests {
     #[test]
     fn the_leader_says_why_a_founder_gets_no_replica() {
         let guess = "this founder has no copy of the replicated queues: run `dchan recover`";
-        let mut old = voter("old", CopyState::Missing, true);
-        old.reason = "its dchan is too old".into();
-        let leader = LeaderReport { copies: vec![old], ..LeaderReport::default() };
+        let mut full = voter("full", CopyState::Missing, true);
+        full.reason = "its disk is full".into();
+        let leader = LeaderReport { copies: vec![full], ..LeaderReport::default() };
         let replicated = Replicated { leader: Some(leader), ..Replicated::default() };
         let parts = Parts { replicated: Some(&replicated), ..Parts::default() };
 
-        assert_eq!(cause(&parts, "old", guess), "its dchan is too old");
-        assert_eq!(cause(&parts, "old", "it is damaged"), "it is damaged");
-        assert_eq!(cause(&Parts::default(), "old", guess), guess);
+        assert_eq!(cause(&parts, "full", guess), "its disk is full");
+        assert_eq!(cause(&parts, "full", "it is damaged"), "it is damaged");
+        assert_eq!(cause(&Parts::default(), "full", guess), guess);
     }
 
     #[test]

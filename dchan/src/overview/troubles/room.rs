@@ -5,7 +5,7 @@ use dchan_report::internal::{ByteSize, QueueReport};
 use super::{Kind, Trouble, jobs_command, list, quoted, shell_quoted};
 use crate::overview::{ChannelRow, parts::Parts};
 
-/// Reports a replicated queue that is short of room.
+/// Reports a queue that is short of room.
 pub(super) fn shortage(row: &ChannelRow, queue: &QueueReport) -> Option<Trouble> {
     if !only_makes_wait(queue) {
         return near_bound(row, queue);
@@ -30,7 +30,7 @@ fn only_makes_wait(queue: &QueueReport) -> bool {
     queue.dispatch.has_waiting_producers && !queue.dispatch.has_refused_pushes
 }
 
-/// Reports a replicated queue whose unfinished jobs have reached four fifths of its bound.
+/// Reports a queue whose unfinished jobs have reached four fifths of its bound.
 fn near_bound(row: &ChannelRow, queue: &QueueReport) -> Option<Trouble> {
     let bound = queue.dispatch.at_most?;
     let jobs = unfinished(queue);

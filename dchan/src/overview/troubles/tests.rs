@@ -1,5 +1,7 @@
 use dchan_core::{Founder, NodeId};
-use dchan_report::internal::{LeaderReport, QueueReport, Report, SendersReport, ShortageReport};
+use dchan_report::internal::{
+    FailureReport, LeaderReport, QueueReport, Report, SendersReport, ShortageReport, WorkerReport,
+};
 
 use super::*;
 use crate::overview::{
@@ -35,8 +37,29 @@ fn found(snapshot: &Snapshot, parts: &Parts<'_>) -> Vec<[String; 4]> {
 }
 
 fn of_channel(row: ChannelRow) -> Vec<[String; 4]> {
-    let snapshot = Snapshot { channels: vec![row], ..Snapshot::default() };
-    found(&snapshot, &Parts::default())
+    let reports = worker_reports(&row);
+    let mut parts = Parts::default();
+    parts.channels.insert(&row.name, with_workers(&row, &reports));
+
+    let snapshot = Snapshot { channels: vec![row.clone()], ..Snapshot::default() };
+    found(&snapshot, &parts)
+}
+
+/// Returns what the workers of a row report of their failures. Each failure is that of another job.
+fn worker_reports(row: &ChannelRow) -> Vec<WorkerReport> {
+    let mut reports = Vec::new();
+    for worker in &row.workers {
+        let failure =
+            FailureReport { reason: Some(worker.reason.clone()), ..FailureReport::default() };
+        let failures = vec![failure; worker.fails_in_row as usize];
+        reports.push(WorkerReport { places: worker.places, failures, ..WorkerReport::default() });
+    }
+    reports
+}
+
+fn with_workers<'a>(row: &'a ChannelRow, reports: &'a [WorkerReport]) -> ChannelParts<'a> {
+    let nodes = row.workers.iter().map(|worker| worker.node.as_str());
+    ChannelParts { workers: nodes.zip(reports).collect(), ..ChannelParts::default() }
 }
 
 fn kinds(found: &[[String; 4]]) -> Vec<&str> {
@@ -77,12 +100,17 @@ fn queue(workers: Vec<WorkerRow>) -> ChannelRow {
 /// The troubles of the pictures in the documentation are those that users see.
 #[test]
 fn each_cause_is_one_trouble() {
-    let Snapshot { troubles, .. } = read_shop();
+    let Snapshot { troubles, channels, .. } = read_shop();
     let retried = Some(("smtp.example.com:25: connection refused".into(), 1240));
     let mails = QueueReport { retried, ..QueueReport::default() };
     let mut parts = Parts::default();
-    let channel = ChannelParts { queues: vec![("core3:7000", &mails)], ..ChannelParts::default() };
+    let channel = ChannelParts { queue: Some(&mails), ..ChannelParts::default() };
     parts.channels.insert("mails", channel);
+
+    let pictures = channels.iter().find(|row| row.name == "pictures").unwrap();
+    let reports = worker_reports(pictures);
+    parts.channels.insert("pictures", with_workers(pictures, &reports));
+
     let found = find(&shop(), &parts);
     let kinds: Vec<_> = found.iter().map(|trouble| &*trouble.kind).collect();
     assert_eq!(kinds, ["worker-fails", "silent", "behind", "slow", "later"]);
@@ -163,10 +191,9 @@ fn advice_counts_on_kept_jobs_only_in_a_queue() {
 #[test]
 fn what_only_reports_tell_is_told() {
     let retried = Some(("refused".into(), 1240));
-    let report =
-        QueueReport { refusal: Some("no space".into()), retried, ..QueueReport::default() };
+    let report = QueueReport { retried, ..QueueReport::default() };
     let mut parts = Parts::default();
-    let channel = ChannelParts { queues: vec![("a", &report)], ..ChannelParts::default() };
+    let channel = ChannelParts { queue: Some(&report), ..ChannelParts::default() };
     parts.channels.insert("pictures", channel);
     let client = SendersReport { open: 3, ..SendersReport::default() };
     parts
@@ -183,10 +210,10 @@ fn what_only_reports_tell_is_told() {
         ..Snapshot::default()
     };
     let found = found(&snapshot, &parts);
-    assert_eq!(kinds(&found), ["no-leader", "fault", "disk-full", "no-workers", "later"]);
+    assert_eq!(kinds(&found), ["no-leader", "fault", "no-workers", "later"]);
     assert_eq!(found[0][3], "Start the founders that are down: b.");
-    assert_eq!(found[3][1], "3 calls to price are waiting, but there is no server");
-    assert_eq!(found[4][1], "1.2k jobs of pictures are waiting for a retry");
+    assert_eq!(found[2][1], "3 calls to price are waiting, but there is no server");
+    assert_eq!(found[3][1], "1.2k jobs of pictures are waiting for a retry");
 }
 
 #[test]

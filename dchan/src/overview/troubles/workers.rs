@@ -52,7 +52,7 @@ pub(super) fn hung(row: &ChannelRow, parts: &ChannelParts<'_>) -> Option<Trouble
         return None;
     }
 
-    let queue = parts.replicated();
+    let queue = parts.queue;
     let usual = queue.and_then(|queue| queue.mean_runtime);
     let max_age = STUCK_SECONDS.max(usual.unwrap_or(0.0) * HUNG_FACTOR);
     let has_progress = match queue.and_then(|queue| queue.shortest_runtime) {
@@ -66,7 +66,7 @@ pub(super) fn hung(row: &ChannelRow, parts: &ChannelParts<'_>) -> Option<Trouble
         return None;
     }
 
-    let todo = if row.replicated {
+    let todo = if row.queue {
         let command = jobs_command(&row.name, &["--cancel", &id.to_string()]);
         format!(
             "If it hangs, restart that worker. If it hangs again, run `{command}`, and restart the worker unless that stops the job."
@@ -103,13 +103,11 @@ pub(super) fn stuck(row: &ChannelRow, parts: Option<&ChannelParts<'_>>) -> Vec<T
     let done_per_minute: f64 = row.workers.iter().map(|worker| worker.done).sum();
 
     // The average duration follows from Little's law, if the workers are always as busy as now. While no job is
-    // completed, only the leader of a replicated queue can know it. Otherwise all jobs may take long.
+    // completed, only the leader of a queue can know it. Otherwise all jobs may take long.
     let usual_seconds = if done_per_minute > 0.0 {
         running * 60.0 / done_per_minute
     } else {
-        parts
-            .and_then(|parts| parts.replicated()?.mean_runtime)
-            .unwrap_or(f64::INFINITY)
+        parts.and_then(|parts| parts.queue?.mean_runtime).unwrap_or(f64::INFINITY)
     };
     let max_age = STUCK_SECONDS.max(usual_seconds * STUCK_FACTOR);
 

@@ -78,10 +78,6 @@ impl<'a> Entity<'a> {
     /// What the entity is, in words.
     pub(super) fn kind(self) -> &'static str {
         match self {
-            Self::Channel(ChannelRow { replicated: true, paused: true, .. }) => {
-                "replicated queue, paused"
-            }
-            Self::Channel(ChannelRow { replicated: true, .. }) => "replicated queue",
             Self::Channel(ChannelRow { paused: true, .. }) => "queue, paused",
             Self::Channel(ChannelRow { queue: true, .. }) => "queue",
             Self::Channel(_) => "channel",
@@ -151,7 +147,7 @@ impl<'a> Entity<'a> {
 
 /// A fact that does not apply to the channel has an empty value, which `Entity::facts` leaves out.
 fn facts_of_channel(channel: &ChannelRow, terminal: Capabilities) -> Vec<(&'static str, String)> {
-    // `dispatch` has what only a replicated queue has, such as its limits and the jobs that these hold back.
+    // `dispatch` has what only a queue has, such as its limits and the jobs that these hold back.
     let dispatch = &channel.dispatch;
     let held_back = if dispatch.held_back > 0 {
         let limit = escaped(&dispatch.held_back_by, terminal);

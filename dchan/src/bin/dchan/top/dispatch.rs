@@ -1,4 +1,4 @@
-//! The tables of a replicated queue: its running jobs, priorities, groups and schedules.
+//! The tables of a queue: its running jobs, priorities, groups and schedules.
 
 use dchan::overview::{
     Dispatch, GroupRow, JobRow, PriorityRow, ScheduleRow,

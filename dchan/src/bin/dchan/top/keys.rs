@@ -156,7 +156,7 @@ impl State {
                 KeyOutcome::Nothing
             }
             (KeyCode::Char('c'), _) => {
-                self.message = Some("Select a running job of a replicated queue first".into());
+                self.message = Some("Select a running job of a queue first".into());
                 KeyOutcome::Nothing
             }
             (KeyCode::Char('r' | 'd' | 'R' | 'D'), _) => {

@@ -55,7 +55,7 @@ pub(super) enum Target {
     /// `channel/NAME`, `service/NAME` or `node/NAME`, which `Enter` opens.
     Entity(String),
     Job(FailedJob),
-    /// A running job of a replicated queue, with the beginning of its content.
+    /// A running job of a queue, with the beginning of its content.
     Running {
         id: String,
         name: String,
