@@ -67,7 +67,7 @@ fn runtime() -> Runtime {
 }
 
 async fn founder(dir: &Path) -> Node {
-    Node::builder("127.0.0.1:0").data_dir(dir).keep_queues().start().await.unwrap()
+    Node::builder("127.0.0.1:0").data_dir(dir).start().await.unwrap()
 }
 
 /// Runs a test with a founder, and then with a node without a disk. The test gets the node and its runtime.
@@ -190,6 +190,7 @@ fn operations_on_queues_end() {
             queue.resume(),
             queue.is_paused(),
             queue.change(QueueChange::Resume),
+            queue.delete(),
             queue.group("acme").counts(),
             queue.group("acme").jobs(JobState::Failed, None, 9),
             queue.group("acme").retry_failed(),
@@ -215,37 +216,22 @@ fn operations_on_queues_end() {
 }
 
 #[test]
-fn operations_on_local_queues_and_on_the_cluster_end() {
+fn operations_on_the_cluster_end() {
     with_both_kinds_of_nodes(|node, its_own| {
-        let queue = its_own.block_on(node.local_queue::<u8>("pack").into_future()).unwrap();
+        let queue = its_own.block_on(node.jobs::<u8>("pack").into_future()).unwrap();
         its_own.block_on(queue.push(1).into_future()).unwrap();
         let mut overview = node.overview();
         drop(its_own);
 
         let name = Namespace::new("pack").unwrap();
-        let at = node.queues_at(node.id());
         let pause = serde_json::from_str(r#"{"act": "pause", "channel": "pack"}"#).unwrap();
         let failing = fail![
             node.overview().act(&pause),
-            node.replicate_queue(&name),
-            node.stranded_jobs(),
-            node.forget_stranded_jobs(node.addr(), None),
+            node.queues(),
             node.change_founders(FounderChange::remove(node.addr().clone())),
-            at.try_status(),
-            at.try_jobs(&name, JobState::Failed, None, 9),
-            at.try_read(&name, JOB),
-            at.excerpt(&name, JOB),
-            at.try_change(&name, QueueChange::Resume),
-            at.delete(&name),
         ];
-        let ending = end![
-            node.local_queue::<u8>("other"),
-            node.local_queue::<u8>("pack"),
-            queue.push(2),
-            node.change_queue(&name, QueueChange::Resume),
-            node.founders(),
-            overview.next(),
-        ];
+        let ending =
+            end![node.change_queue(&name, QueueChange::Resume), node.founders(), overview.next(),];
         let other = runtime();
         other.block_on(check(failing.into_iter().chain(ending)));
         other.block_on(check(end![node.clone().shutdown()]));

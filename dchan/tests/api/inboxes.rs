@@ -80,9 +80,9 @@ async fn the_reply_to_an_event_of_a_topic_arrives() {
 }
 
 #[tokio::test]
-async fn the_reply_to_a_job_in_the_local_queue_of_a_third_node_arrives() {
+async fn the_reply_to_a_job_that_a_third_node_has_pushed_arrives() {
     let nodes = Nodes::start().await;
-    let requests = nodes.founder.local_queue::<String>("requests").await.unwrap();
+    let requests = nodes.founder.jobs::<String>("requests").await.unwrap();
     let push = move |inbox: String| {
         let requests = requests.clone();
         async move { requests.push(inbox).await.is_ok() }

@@ -45,21 +45,20 @@ fn promtool(args: &[&str], stdin: Stdio) {
 
 #[tokio::test]
 async fn a_queue_and_its_worker_count_and_time_their_jobs() {
-    let dir = tempfile::tempdir().unwrap();
-    let cluster = Cluster::start(2).data_dir(dir.path()).await;
-    let (home, other) = (cluster.node(0), cluster.node(1));
-    let queue = home.local_queue::<u32>("mails").attempts(2).await.unwrap();
+    let cluster = Cluster::start(2).founders(1).await;
+    let (leader, other) = (cluster.node(0), cluster.node(1));
+    let queue = leader.jobs::<u32>("mails").attempts(2).await.unwrap();
     queue.push(0).after(Duration::from_secs(3600)).unique("key").await.unwrap();
     queue.push(0).unique("key").await.unwrap();
-    let oldest = || value(&home, "dchan_oldest_waiting_job_seconds{namespace=\"mails\"}");
+    let oldest = || value(&leader, "dchan_oldest_waiting_job_seconds{namespace=\"mails\"");
     assert_eq!(oldest(), 0.0, "a delayed job is not waiting");
     for job in 1..=3 {
         queue.push(job).await.unwrap();
     }
     until("the oldest job ages", || oldest() >= 0.05).await;
-    queue.pause();
-    assert_eq!(value(&home, "dchan_paused_queues"), 1.0);
-    queue.resume();
+    queue.pause().await.unwrap();
+    assert_eq!(value(&leader, "dchan_paused_queues"), 1.0);
+    queue.resume().await.unwrap();
 
     let mut worker = other.worker::<u32>("mails").at_once(1).await.unwrap();
     for _ in 0..4 {
@@ -73,17 +72,18 @@ async fn a_queue_and_its_worker_count_and_time_their_jobs() {
             _ => job.refuse("no address"),
         }
     }
-    let ended = || value(&home, "dchan_jobs_done_total") + value(&home, "dchan_jobs_failed_total");
+    let ended =
+        || value(&leader, "dchan_jobs_done_total") + value(&leader, "dchan_jobs_failed_total");
     until("all outcomes are recorded", || ended() == 3.0).await;
     for (node, series, expected) in [
-        (&home, "dchan_jobs_pushed_total", 4.0),
-        (&home, "dchan_pushes_failed_total", 0.0),
-        (&home, "dchan_jobs_done_total", 2.0),
-        (&home, "dchan_job_attempts_failed_total", 2.0),
-        (&home, "dchan_job_wait_seconds_count", 4.0),
-        (&home, "dchan_job_run_seconds_count", 4.0),
-        (&home, "dchan_oldest_waiting_job_seconds", 0.0),
-        (&home, "dchan_paused_queues", 0.0),
+        (&leader, "dchan_jobs_pushed_total", 4.0),
+        (&leader, "dchan_pushes_failed_total", 0.0),
+        (&leader, "dchan_jobs_done_total", 2.0),
+        (&leader, "dchan_job_attempts_failed_total", 2.0),
+        (&leader, "dchan_job_wait_seconds_count", 4.0),
+        (&leader, "dchan_job_run_seconds_count", 4.0),
+        (&leader, "dchan_oldest_waiting_job_seconds", 0.0),
+        (&leader, "dchan_paused_queues", 0.0),
         (&other, "dchan_worker_slots{namespace=\"mails\",receiver=", 1.0),
         (&other, "dchan_worker_jobs_done_total", 2.0),
         (&other, "dchan_worker_attempts_failed_total", 2.0),
@@ -91,8 +91,8 @@ async fn a_queue_and_its_worker_count_and_time_their_jobs() {
     ] {
         assert_eq!(value(node, series), expected, "{series}");
     }
-    assert!(value(&home, "dchan_job_wait_seconds_sum") >= 0.05);
-    assert!(value(&home, "dchan_job_run_seconds_sum") >= 0.04);
+    assert!(value(&leader, "dchan_job_wait_seconds_sum") >= 0.05);
+    assert!(value(&leader, "dchan_job_run_seconds_sum") >= 0.04);
     assert!(value(&other, "dchan_worker_job_seconds_sum") >= 0.04);
 }
 
@@ -156,7 +156,7 @@ async fn the_rules_use_only_metrics_that_exist() {
         .start()
         .await
         .unwrap();
-    let _queue = node.local_queue::<u32>("mails").await.unwrap();
+    let _queue = node.jobs::<u32>("mails").await.unwrap();
     let _worker = node.worker::<u32>("mails").await.unwrap();
     let _server = node.serve("price", async |(): ()| ()).await.unwrap();
     assert_eq!([value(&node, "dchan_founders"), value(&node, "dchan_founders_up")], [1.0, 1.0]);

@@ -7,7 +7,7 @@ use std::{
 
 use serde_json::Value;
 
-use crate::cli::process::{Cluster, Process, free_addresses, until};
+use crate::cli::process::{Cluster, Process, until};
 
 /// What `dchan top` writes to a file, when it ends with that code.
 fn top(cluster: &Cluster, more: &[&str], code: i32) -> String {
@@ -160,39 +160,4 @@ fn a_terminal_without_colours_gets_no_escape_sequences() {
         let got = terminal.stderr();
         assert!(got.contains("no problems") && got.contains('\x1b') != is_plain, "{top}: {got}");
     }
-}
-
-#[test]
-fn jobs_on_a_stopped_keeper_are_shown_until_they_are_forgotten() {
-    let cluster = Cluster::start();
-    let ([addr], data) = (&free_addresses::<1>()[..], cluster.data(1)) else {
-        unreachable!()
-    };
-    let node = ["node", "--data", data.to_str().unwrap()];
-    let mut keeper = cluster.run_at(addr, &node, Stdio::null(), Stdio::null()).ready();
-    fs::write(cluster.path("jobs"), "a\nb\nc\n").unwrap();
-    let jobs = File::open(cluster.path("jobs")).unwrap();
-    cluster.run(&["push", "q"], jobs.into(), Stdio::null()).ends_with(0);
-    keeper.signal("-TERM");
-    keeper.ends_with(0);
-    let said = keeper.stderr();
-    assert!(said.contains("jobs stay on this node's disk") && said.contains("jobs=3"), "{said}");
-
-    let expected = format!("3 jobs of q on {addr} are out of reach");
-    assert!(top(&cluster, &["--once"], 0).contains(&expected));
-    let table = output(&cluster, &["jobs"], 0);
-    assert!(table.contains(addr) && table.ends_with("out of reach\n"), "{table}");
-    let rows: Value = serde_json::from_str(&output(&cluster, &["jobs", "--json"], 0)).unwrap();
-    assert!(rows[0]["out_of_reach"] == true && rows[0]["waiting"] == 3, "{rows}");
-    let mut listing = cluster.run(&["jobs", "q"], Stdio::null(), Stdio::null());
-    listing.ends_with(4);
-    assert!(
-        listing.stderr().contains("only on nodes that are out of reach"),
-        "{}",
-        listing.stderr()
-    );
-
-    output(&cluster, &["jobs", "other", "--forget", addr], 1);
-    assert_eq!(output(&cluster, &["jobs", "--forget", addr], 0), "3 jobs forgotten\n");
-    assert!(top(&cluster, &["--once"], 0).contains("no problems"));
 }

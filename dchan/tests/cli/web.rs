@@ -153,8 +153,8 @@ fn sought_jobs_are_counted_apart_and_hold_up_no_plain_discard() {
     };
 
     let founder = start();
-    ok(&cluster, "push q --replicated", "runs\n");
-    ok(&cluster, "push q --replicated --after 1h", "later\n");
+    ok(&cluster, "push q", "runs\n");
+    ok(&cluster, "push q --after 1h", "later\n");
     let worker = work(&cluster, &["q", "--", "sleep", "600"], Stdio::null());
     until("it runs", || counts()["running"] == 1);
     assert_eq!(counts()["sought"], 0);

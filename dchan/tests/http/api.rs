@@ -135,13 +135,26 @@ async fn a_job_is_pushed_inspected_and_cancelled() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_push_that_creates_the_replicated_queue_keeps_the_pause_of_its_name() {
+async fn a_push_leaves_its_queue_paused() {
     let served = Served::start().await;
-    let own = served.node.local_queue::<u8>("q").await.unwrap();
-    served.node.change_queue(own.name(), dchan::QueueChange::Pause).await;
+    served.node.jobs::<u8>("q").await.unwrap().pause().await.unwrap();
     assert_eq!(served.json("POST /queues/q/jobs", "1").0, 201);
-    let queues = served.node.queues_at(served.node.id()).try_status().await.unwrap();
-    assert!(queues.iter().any(|queue| queue.is_replicated && queue.is_paused), "{queues:?}");
+
+    let queues = served.node.queues().await.unwrap();
+    let [queue] = &queues[..] else {
+        panic!("{queues:?}")
+    };
+    assert_eq!((queue.is_paused, queue.jobs.waiting), (true, 1));
+    served.node.shutdown().await.unwrap();
+}
+
+/// Queues store these ids, so a request that is repeated after an upgrade must get the same one.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_id_of_an_idempotency_key_never_changes() {
+    let served = Served::start().await;
+    let headers = [BEARER, JSON, "idempotency-key: order 17"];
+    let (status, pushed) = parsed(&served.ask("POST /queues/a%2Fb/jobs", &headers, "1"));
+    assert_eq!((status, &pushed["id"]), (201, &json!("261388ea603b41232f9fbe1b4960e9c2")));
     served.node.shutdown().await.unwrap();
 }
 
@@ -156,7 +169,6 @@ async fn an_idempotency_key_adds_one_job_to_each_queue_even_after_its_end() {
         ))
     };
     let (status, first) = push("q");
-    // Nodes of different releases must derive the same id.
     assert_eq!((status, &first["id"]), (201, &json!("1b710f1d77d8fdac13363ef99a34cf2d")));
     let mut worker = served.node.worker::<u8>("q").await.unwrap();
     let job = soon("the job", worker.recv()).await.unwrap().unwrap();
@@ -599,7 +611,7 @@ async fn a_group_is_listed_limited_and_cancelled() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_schedule_is_listed_paused_run_and_resumed() {
     let served = Served::start().await;
-    assert_refused(served.json("GET /queues/q/schedules", ""), 404, "no such replicated queue");
+    assert_refused(served.json("GET /queues/q/schedules", ""), 404, "no such queue");
     let queue = served.node.jobs::<u32>("q").await.unwrap();
     queue
         .schedule("a/b", dchan::every(Duration::from_secs(86_400)), 7)

@@ -42,6 +42,7 @@ async fn the_page_works_in_a_browser() {
         an_outage_is_on_every_view_and_ends_no_batch,
         what_is_unused_takes_no_room,
         advice_is_a_button_or_code,
+        a_move_and_the_way_out_of_one_are_on_the_first_view,
         numbers_have_the_form_of_other_programs,
         json_is_indented_and_not_changed,
         it_is_pictured,
@@ -264,6 +265,20 @@ fn advice_is_a_button_or_code(browser: &Browser, server: &Pretended) {
     browser.shows("“no `field`”");
     assert_eq!(browser.value(&texts(".problem code")), "this");
     assert_eq!(browser.value(&texts(".problem .buttons")), "Resume Failed jobs");
+}
+
+fn a_move_and_the_way_out_of_one_are_on_the_first_view(browser: &Browser, server: &Pretended) {
+    let command = "dchan jobs old --export --from '/my data' > old.jsonl";
+    let on = ["node/core1:7000", "channel/old"];
+    let troubles = json!([{ "kind": "move-waits", "on": on, "todo": format!("Run `{command}`.") }]);
+    let hints = json!([{ "kind": "moving", "on": on, "why": "It has 38 jobs left to move." }]);
+    server.change(|snapshot| {
+        snapshot.troubles = serde_json::from_value(troubles).unwrap();
+        snapshot.hints = serde_json::from_value(hints).unwrap();
+    });
+
+    browser.shows("It has 38 jobs left to move.");
+    assert_eq!(browser.value(&texts(".problem code")), command);
 }
 
 fn a_server_that_is_gone_makes_the_page_old(browser: &Browser, server: Pretended) {

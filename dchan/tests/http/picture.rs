@@ -45,7 +45,6 @@ fn fill_queue(queue: &mut Value) {
     });
     queue["past_done"] = done.collect();
     queue["past_failed"] = json!([]);
-    queue["replicated"] = json!(true);
 
     if queue["name"] == "pictures" {
         queue["past_failed"] = json!([3, 9, 12, 8, 6]);

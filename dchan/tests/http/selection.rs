@@ -176,7 +176,7 @@ async fn an_operator_finds_and_changes_jobs_in_a_browser() {
     a_later_job_does_not_take_the_place_of_a_counted_one(&browser, &queue).await;
     a_match_stays_text_and_its_follow_up_is_named(&browser, &node).await;
     retries_are_counted_and_run_apart(&browser, &node).await;
-    a_change_that_meets_an_old_node_says_how_far_it_came(&browser, &queue).await;
+    a_change_that_finds_no_route_says_how_far_it_came(&browser, &queue).await;
 
     browser.open(&format!("{site}/support#jobs/q?state=all&contains=alike"));
     browser.shows("jobs found");
@@ -268,7 +268,7 @@ async fn retries_are_counted_and_run_apart(browser: &Browser, node: &Node) {
     browser.assert_sound();
 }
 
-async fn a_change_that_meets_an_old_node_says_how_far_it_came(
+async fn a_change_that_finds_no_route_says_how_far_it_came(
     browser: &Browser,
     queue: &ReplicatedQueue<Value>,
 ) {

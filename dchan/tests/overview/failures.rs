@@ -3,25 +3,23 @@
 use std::time::Duration;
 
 use dchan::{
-    Queue,
+    ReplicatedQueue,
     overview::{Act, Action, Snapshot},
     testing::Cluster,
 };
-use tempfile::TempDir;
 
 use super::{channel, trouble, until, until_gone};
 
-async fn queue_with(attempts: u8) -> (TempDir, Cluster, Queue<u32>) {
-    let dir = tempfile::tempdir().unwrap();
-    let cluster = Cluster::start(3).data_dir(dir.path()).await;
+async fn queue_with(attempts: u32) -> (Cluster, ReplicatedQueue<u32>) {
+    let cluster = Cluster::start(3).founders(1).await;
     let pause = Duration::from_millis(200);
     let queue = cluster
         .node(0)
-        .local_queue::<u32>("q")
+        .jobs::<u32>("q")
         .attempts(attempts)
         .retry_after(pause..=pause * 50);
     let queue = queue.await.unwrap();
-    (dir, cluster, queue)
+    (cluster, queue)
 }
 
 /// Starts a worker that fails the jobs for which `reason` returns one.
@@ -37,7 +35,7 @@ async fn work(cluster: &Cluster, at: usize, reason: fn(u32) -> Option<String>) {
     });
 }
 
-async fn push(queue: &Queue<u32>, jobs: std::ops::Range<u32>) {
+async fn push(queue: &ReplicatedQueue<u32>, jobs: std::ops::Range<u32>) {
     for job in jobs {
         queue.push(job).await.unwrap();
     }
@@ -46,7 +44,7 @@ async fn push(queue: &Queue<u32>, jobs: std::ops::Range<u32>) {
 #[tokio::test]
 async fn each_count_belongs_to_its_reason() {
     const REASONS: [&str; 6] = ["no ink", "no paper", "no power", "no toner", "no tray", "too hot"];
-    let (_dir, cluster, queue) = queue_with(1).await;
+    let (cluster, queue) = queue_with(1).await;
     work(&cluster, 1, |job| Some(REASONS[job as usize].into())).await;
     push(&queue, 0..6).await;
     let has_failed = |seen: &Snapshot| channel(seen, "q").filter(|row| row.failed == 6);
@@ -59,7 +57,7 @@ async fn each_count_belongs_to_its_reason() {
 
 #[tokio::test]
 async fn reasons_with_different_numbers_are_one_group_that_can_be_discarded() {
-    let (_dir, cluster, queue) = queue_with(1).await;
+    let (cluster, queue) = queue_with(1).await;
     let reason = |job| {
         Some(if job == 0 {
             "no ink".into()
@@ -83,7 +81,7 @@ async fn reasons_with_different_numbers_are_one_group_that_can_be_discarded() {
 async fn jobs_that_fail_everywhere_blame_no_worker() {
     // Four jobs are too few to say anything about a worker. Eight are not, but both workers fail them.
     for bad in [4, 8] {
-        let (_dir, cluster, queue) = queue_with(15).await;
+        let (cluster, queue) = queue_with(15).await;
         for at in [1, 2] {
             work(&cluster, at, |job| (job >= 100).then(|| "not a picture".into())).await;
         }
@@ -104,7 +102,7 @@ async fn jobs_that_fail_everywhere_blame_no_worker() {
 
 #[tokio::test]
 async fn a_worker_is_blamed_for_jobs_that_others_complete() {
-    let (_dir, cluster, queue) = queue_with(15).await;
+    let (cluster, queue) = queue_with(15).await;
     work(&cluster, 1, |job| Some(format!("out of memory at job {job}"))).await;
     work(&cluster, 2, |_| None).await;
 
@@ -119,9 +117,9 @@ async fn a_worker_is_blamed_for_jobs_that_others_complete() {
 }
 
 #[tokio::test]
-async fn a_local_queue_counts_its_retries_behind_a_page_of_other_delayed_jobs() {
+async fn a_queue_counts_its_retries_behind_a_page_of_other_delayed_jobs() {
     let hour = Duration::from_secs(3600);
-    let (_dir, cluster, queue) = queue_with(15).await;
+    let (cluster, queue) = queue_with(15).await;
     let later = (0..600).map(|job| queue.push(job).after(hour).into_future());
     futures::future::try_join_all(later).await.unwrap();
     push(&queue, 0..10).await;

@@ -67,9 +67,8 @@ async fn fail_jobs(node: Node, reason: &'static str, count: usize) {
 
 #[tokio::test]
 async fn a_queue_shows_what_waits_runs_and_has_failed() {
-    let dir = tempfile::tempdir().unwrap();
-    let cluster = Cluster::start(3).data_dir(dir.path()).await;
-    let queue = cluster.node(0).local_queue::<String>("pictures").attempts(1).await.unwrap();
+    let cluster = Cluster::start(3).founders(1).await;
+    let queue = cluster.node(0).jobs::<String>("pictures").attempts(1).await.unwrap();
     for picture in ["a <b>.png", "b.png", "c.png", "d.png", "e.png"] {
         queue.push(picture.into()).await.unwrap();
     }
@@ -83,7 +82,7 @@ async fn a_queue_shows_what_waits_runs_and_has_failed() {
         channel(snapshot, "pictures").filter(|row| row.failed == 3 && row.running == Some(1))
     };
     let row = until(&mut overview, is_there).await;
-    assert!(row.queue && !row.paused);
+    assert!(row.queue && row.replicated && !row.paused);
     assert_eq!(row.past_failed.iter().flatten().sum::<f64>(), 3.0);
     assert_eq!((row.waiting, row.later), (1, Some(0)));
     let [seen] = &row.workers[..] else {
@@ -223,37 +222,6 @@ async fn a_slow_relay_is_a_trouble_until_the_broadcasts_end() {
     assert_eq!(until(&mut overview, find).await.what, expected);
     publisher.abort();
     until(&mut overview, |snapshot| find(snapshot).is_none().then_some(())).await;
-}
-
-#[tokio::test(start_paused = true)]
-async fn fields_that_are_matched_by_position_are_a_trouble() {
-    mod old {
-        #[derive(serde::Serialize)]
-        pub(super) struct User {
-            pub(super) id: u32,
-            pub(super) newsletter: bool,
-        }
-    }
-    #[derive(Debug, PartialEq, serde::Deserialize)]
-    struct User {
-        id: u32,
-        #[serde(default)]
-        is_admin: bool,
-    }
-    let cluster = Cluster::start(2).await;
-    let mut rx = cluster.node(1).receiver::<User>("users").await.unwrap();
-    let tx = cluster.node(0).sender("users").await.unwrap();
-    tx.send(old::User { id: 1, newsletter: true }).await.unwrap();
-    assert_eq!(rx.recv().await.unwrap(), Some(User { id: 1, is_admin: true }));
-    let troubles = cluster.node(0).overview().next().await.troubles;
-    let [trouble] = &troubles[..] else {
-        panic!("{troubles:?}")
-    };
-    assert_eq!(
-        trouble.what,
-        "node-1:7001 matches fields of users by position, because their names differ"
-    );
-    assert!(trouble.why.contains("newsletter") && trouble.why.contains("is_admin"), "{trouble:?}");
 }
 
 /// The delay stands for handshakes that hold each other up: the first answers come later than a small cluster's may.

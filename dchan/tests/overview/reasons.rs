@@ -95,31 +95,26 @@ async fn later_failures_are_spared_even_if_the_newest_job_fails_again() {
     assert_eq!(act(&cluster, &discard).await, "Error: these jobs are retried or discarded already");
 }
 
-#[tokio::test]
-async fn a_row_of_several_local_queues_changes_the_share_of_each() {
-    let dir = tempfile::tempdir().unwrap();
-    let cluster = Cluster::start(2).data_dir(dir.path()).await;
-    let mut queues = Vec::new();
-    for at in 0..2 {
-        let queue = cluster.node(at).local_queue::<String>("q").await.unwrap();
+#[tokio::test(start_paused = true)]
+async fn a_row_changes_only_the_jobs_that_it_has_counted() {
+    let (cluster, queue) = start().await;
+    for order in 0..2 {
         for status in [401, 503] {
-            queue.push(format!("order {at}: status {status}")).await.unwrap();
+            queue.push(format!("order {order}: status {status}")).await.unwrap();
         }
-        queues.push(queue);
     }
     refuse(&cluster, 4).await;
     let before = rows(&cluster, 4).await;
     assert_eq!(before[0].reason, "order <*>: status 401");
 
-    queues[1].push("order 7: status 401".into()).await.unwrap();
+    queue.push("order 7: status 401".into()).await.unwrap();
     refuse(&cluster, 1).await;
     assert_eq!(rows(&cluster, 5).await[0].count, 3);
 
-    // A node of release 0.6 does not tell what it has counted.
-    let mut mixed = before[0].clone();
-    mixed.cursor += "\n3 - false old:7001";
-    let refusal = act(&cluster, &shown(Act::DiscardShown, &mixed)).await;
-    assert!(refusal.contains("upgrade old:7001"), "{refusal}");
+    let mut altered = before[0].clone();
+    altered.cursor += " 3";
+    let refusal = act(&cluster, &shown(Act::DiscardShown, &altered)).await;
+    assert_eq!(refusal, "Error: the cursor is invalid");
 
     assert_eq!(act(&cluster, &shown(Act::DiscardShown, &before[0])).await, "2 jobs discarded.");
     assert_eq!(act(&cluster, &shown(Act::RetryShown, &before[1])).await, "2 jobs requeued.");

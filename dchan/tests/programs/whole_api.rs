@@ -26,7 +26,6 @@ async fn main() -> Done {
     subjects(&node, &order).await?;
     calls(&node, &order).await?;
     jobs(&node, &order).await?;
-    local_queue(&node, &order).await?;
     operate(&node, None, None).await?;
     node.shutdown().await?;
     test_cluster().await
@@ -83,13 +82,8 @@ async fn ship(order: Job<Order>) -> std::io::Result<()> {
     Ok(())
 }
 
-async fn local_queue(node: &Node, order: &Order) -> Done {
-    node.local_queue::<Order>("pack").await?.push(order.clone()).await?;
-    Ok(())
-}
-
 async fn operate(node: &Node, action: Option<Action>, change: Option<FounderChange>) -> Done {
-    let name = Namespace::new("pack")?;
+    let name = Namespace::new("ship")?;
     let mut overview = node.overview();
     println!("{} nodes", overview.next().await.nodes.len());
     if let Some(action) = action {
@@ -99,8 +93,8 @@ async fn operate(node: &Node, action: Option<Action>, change: Option<FounderChan
         node.change_founders(change).await?;
     }
     println!("{} nodes", node.change_queue(&name, QueueChange::Resume).await.len());
-    println!("{} queues", node.queues_at(node.id()).try_status().await?.len());
-    println!("{} {}", node.replicate_queue(&name).await?, node.stranded_jobs().await?.len());
+    println!("{} queues", node.queues().await?.len());
+    println!("{} jobs", node.jobs::<Order>("ship").await?.delete().await?);
     Ok(())
 }
 

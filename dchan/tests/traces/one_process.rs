@@ -64,11 +64,11 @@ fn everything() -> Targets {
 #[cfg(feature = "queue")]
 #[tokio::test]
 async fn a_queued_job_belongs_to_the_trace_of_its_push() {
-    let (recording, dir) = (Recording::begin(everything()).await, tempfile::tempdir().unwrap());
-    let cluster = Cluster::start(2).data_dir(dir.path()).await;
-    let queue = cluster.node(0).local_queue::<String>("mails").await.unwrap();
+    let recording = Recording::begin(everything()).await;
+    let cluster = Cluster::start(2).founders(1).await;
+    let queue = cluster.node(0).jobs::<String>("mails").await.unwrap();
     let push = queue.push("hello".into()).into_future();
-    let id = push.instrument(info_span!("request")).await.unwrap();
+    let id = push.instrument(info_span!("request")).await.unwrap().id();
     let mut worker = cluster.node(1).worker::<String>("mails").await.unwrap();
     let job = worker.recv().await.unwrap().unwrap();
     drop(job.span());
