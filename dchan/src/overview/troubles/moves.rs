@@ -1,6 +1,7 @@
 //! Shows the moves of local queues into the queues of their names, and the way out for jobs that cannot move.
 //!
-//! A directory may be the only place that has its jobs. So each advice deletes it last, and only after they are safe.
+//! A directory may be the only place that has its jobs. Even an import that succeeds skips those whose ids or unique keys
+//! are taken, so the advice is to move a directory away and to keep it.
 
 use std::collections::BTreeMap;
 
@@ -8,6 +9,10 @@ use dchan_report::internal::{MoveReport, Obstacle};
 
 use super::{Kind, Trouble, count, jobs_command, list, queue_command, shell_quoted};
 use crate::overview::parts::Parts;
+
+/// The step after an import, for a directory whose jobs its node would otherwise still move.
+const MOVE_AWAY: &str = "If both succeed, move that directory out of the data directory before the node starts again, \
+                         or the jobs are doubled. Keep it until they are done.";
 
 /// Returns a problem for each local queue whose jobs do not move.
 pub(super) fn find(parts: &Parts<'_>) -> Vec<Trouble> {
@@ -111,11 +116,10 @@ fn waiting(node: &str, local: &MoveReport, cause: &str) -> Trouble {
     let what = format!("{} on {node} cannot move to the founders now", jobs_of(local));
     let why = format!("“{cause}” They stay in {}, and move as soon as they can.", local.dir);
 
-    // The node would go on moving the jobs that were imported, now or after its next start.
+    // A node that runs could move the same jobs at any moment.
     let todo = format!(
         "Start founders that have data directories and room, or fix the cause. To move the jobs yourself, first stop that \
-         node. On its machine, run {}. If both succeed, delete that directory before the node starts again, or the jobs \
-         are doubled.",
+         node. On its machine, run {}. {MOVE_AWAY}",
         export_and_import(local)
     );
     Trouble::new(Kind::MoveWaits, what).why(why).todo(todo)
@@ -125,8 +129,7 @@ fn refused(node: &str, local: &MoveReport, cause: &str) -> Trouble {
     let what = format!("the founders refuse {} on {node}", jobs_of(local));
     let why = format!("“{cause}” They stay in {}. All others have moved.", local.dir);
     let todo = format!(
-        "Fix the cause, and restart that node. To move the jobs yourself instead, run on its machine {}. If both succeed, \
-         delete that directory before the node starts again, or the jobs are doubled.",
+        "Fix the cause, and restart that node. To move the jobs yourself instead, run on its machine {}. {MOVE_AWAY}",
         export_and_import(local)
     );
     Trouble::new(Kind::MoveRefused, what).why(why).todo(todo)
@@ -154,7 +157,7 @@ fn copies(node: &str, local: &MoveReport) -> Trouble {
     );
     let todo = format!(
         "If that disk is lost, run on the machine with the copies {}, which may repeat finished jobs. Delete that \
-         directory only once both have succeeded, or the other node has moved all its jobs.",
+         directory only once the other node has moved all its jobs, or the imported ones are done.",
         export_and_import(local)
     );
     Trouble::new(Kind::LocalCopies, what).why(why).todo(todo)
@@ -188,6 +191,7 @@ mod tests {
 
     const EXPORT: &str = "`dchan jobs mails --export --from /data/queues/mails > mails.jsonl`";
     const IMPORT: &str = "`dchan push mails --import < mails.jsonl`";
+    const AWAY: &str = "move that directory out of the data directory before the node starts again";
 
     fn mails(obstacle: Option<Obstacle>) -> MoveReport {
         MoveReport {
@@ -270,17 +274,17 @@ mod tests {
         assert_eq!(trouble.what, "38 local jobs of mails on a:1 cannot move to the founders now");
         assert!(trouble.why.contains("the disks are full"), "{trouble:?}");
 
-        let deletion = "If both succeed, delete that directory before the node starts again";
-        let steps = ["data directories and room", "stop that node", EXPORT, IMPORT, deletion];
+        let steps =
+            ["data directories and room", "stop that node", EXPORT, IMPORT, AWAY, "Keep it"];
         assert_in_order(&trouble.todo, &steps);
     }
 
     #[test]
-    fn refused_jobs_are_deleted_only_after_their_import() {
+    fn refused_jobs_leave_the_data_directory_only_after_their_import() {
         let trouble = only(vec![mails(Some(Obstacle::Refused("a job is too large".into())))]);
         assert_eq!((&*trouble.kind, trouble.level), ("move-refused", CRITICAL));
         assert!(trouble.why.contains("a job is too large"), "{trouble:?}");
-        assert_in_order(&trouble.todo, &["restart", EXPORT, IMPORT, "If both succeed, delete"]);
+        assert_in_order(&trouble.todo, &["restart", EXPORT, IMPORT, AWAY, "Keep it"]);
     }
 
     #[test]
@@ -301,7 +305,7 @@ mod tests {
         let trouble = only(vec![copies, second]);
         assert_eq!((&*trouble.kind, trouble.level), ("local-copies", WARNING));
         assert!(trouble.why.ends_with("There is also /data/other."), "{trouble:?}");
-        let steps = ["If that disk is lost", EXPORT, IMPORT, "finished jobs", "only once both"];
+        let steps = ["If that disk is lost", EXPORT, IMPORT, "finished jobs", "only once"];
         assert_in_order(&trouble.todo, &steps);
     }
 
