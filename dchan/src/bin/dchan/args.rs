@@ -18,6 +18,7 @@ mod outbox;
 mod path;
 mod publish;
 mod queue;
+mod removed;
 mod schedule;
 mod selection;
 #[cfg(unix)]
@@ -80,15 +81,13 @@ pub(crate) struct Args {
 pub(crate) enum Command {
     /// Run a node, usually as a founder (Raft voter) that stores the queues
     ///
-    /// The node is a founder if its address is in --peers. With a data directory it also stores the local queues
-    /// of nodes that have no disk.
+    /// The node is a founder if its address is in --peers. A founder needs a data directory to store the queues.
     #[command(after_help = help::NODE)]
     Node(PlainNodeArgs),
     /// Enqueue each line of stdin as a job in a durable queue on disk
     ///
-    /// With --replicated, the command exits when a majority of the founders has fsynced every job. Otherwise each job
-    /// is fsynced in a local queue, on the disk of one `dchan node` (a keeper) or in --data, unless the name
-    /// is replicated already. No worker needs to be running. `dchan work`, or any other worker of the channel NAME,
+    /// The founders replicate the queue, and the command exits when a majority of them has fsynced every job. It creates
+    /// the queue if necessary. No worker needs to be running. `dchan work`, or any other worker of the channel NAME,
     /// processes the jobs. The last line on stderr is a summary:
     ///
     /// pushed=N known=N returned=N
@@ -124,7 +123,7 @@ pub(crate) enum Command {
     #[cfg(unix)]
     #[command(after_help = help::WORK, override_usage = "dchan work <NAME> [OPTIONS] -- <COMMAND>...")]
     Work(WorkArgs),
-    /// List queues, find, retry, cancel or export their jobs, and pause, limit, subscribe, replicate or delete a queue
+    /// List queues, find, retry, cancel or export their jobs, and pause, limit, subscribe or delete a queue
     #[command(after_help = help::JOBS, override_usage = "dchan jobs [NAME] [ID] [OPTIONS]")]
     Jobs(Box<JobsArgs>),
     /// Show the progress of a batch of jobs, wait for its end, or forget it
@@ -134,11 +133,11 @@ pub(crate) enum Command {
     /// cancelled, discarded, replaced or expired.
     #[command(after_help = help::BATCH, override_usage = "dchan batch <ID | --forget-all> [OPTIONS]")]
     Batch(BatchArgs),
-    /// Add a job to a replicated queue at fixed times, or list or remove such schedules
+    /// Add a job to a queue at fixed times, or list or remove such schedules
     ///
     /// The job is one line of stdin. The founders store the schedule, so the command exits at once, and is safe to repeat.
     /// Each tick is one job, whichever founder leads. After an outage, one missed tick is made up. Like
-    /// `dchan push --replicated`, this creates the replicated queue if necessary.
+    /// `dchan push`, this creates the queue if necessary.
     #[command(after_help = help::SCHEDULE, override_usage = "dchan schedule [QUEUE [NAME]] [OPTIONS]")]
     Schedule(Box<ScheduleArgs>),
     /// Monitor the cluster in the terminal: problems with advice, and statistics of channels, services and nodes
@@ -213,7 +212,7 @@ pub(crate) enum Command {
     /// Write all queues to a file, as of one moment, while work goes on
     ///
     /// The file has the jobs, settings, limits, pauses, schedules, subscriptions, batches and remembered ids of all
-    /// replicated queues. An existing file is replaced only by a whole backup.
+    /// queues. An existing file is replaced only by a whole backup.
     #[command(after_help = help::BACKUP, override_usage = "dchan backup <FILE> [OPTIONS]")]
     Backup(BackupArgs),
 
@@ -231,10 +230,10 @@ pub(crate) enum Command {
     /// changes only that data directory, and contacts no node.
     #[command(after_help = crate::recover::HELP, override_usage = "dchan recover --data <DIR> [--dry-run | --yes]")]
     Recover(crate::recover::RecoverArgs),
-    /// Rebuild damaged queues from the jobs that are still readable
+    /// Rebuild the damaged queues of a sole founder from what is still readable
     ///
-    /// The command works on the files and does not join a cluster. It keeps the damaged files in `damaged` in the data
-    /// directory.
+    /// The command works on the files and does not join a cluster. It keeps the damaged files in the subdirectory
+    /// `replicated`.
     #[command(after_help = crate::salvage::HELP)]
     Salvage(crate::salvage::SalvageArgs),
     /// Print the script with which a shell completes the commands and options of dchan
@@ -263,7 +262,7 @@ pub(crate) enum CertsCommand {
         hosts: Vec<String>,
         /// Issue one certificate that all nodes of a cluster can share, as one file for --identity
         ///
-        /// Its holder may advertise any address. Nodes of dchan 0.3 or earlier refuse it.
+        /// Its holder may advertise any address.
         #[arg(long, conflicts_with = "hosts")]
         any_host: bool,
         /// Issue a certificate for a browser (viewer.pem and viewer.key), which opens the dashboard without its actions

@@ -1,35 +1,28 @@
 //! `dchan backup` and `dchan restore`.
-//!
-//! A backup has only the *replicated* queues, which all founders store. It lacks the *local* queues, each of which is
-//! on the disk of one node. Their jobs are *stranded* if that node has left the cluster.
 
 use std::{
-    collections::BTreeSet,
     fs::File,
     io::{self, IsTerminal},
     path::Path,
 };
 
 use anyhow::anyhow;
-use dchan::{Backup, BackupError, BackupSummary, JobCounts, Namespace, Node, QueueError, internal};
-use futures::future::{join, join_all};
+use dchan::{Backup, BackupError, BackupSummary, Node, QueueError, internal};
 use tempfile::TempPath;
 use tokio::task::spawn_blocking;
-use tracing::warn;
 
 use crate::{
     args::{BackupArgs, NodeArgs, RestoreArgs},
-    errors::write_failure,
-    escape::{Escaped, Quoted},
+    errors::{change_failure, write_failure},
+    escape::Escaped,
     exit::{Exit, Failure},
     input::is_stdio,
-    log::TARGET,
     node::{shut_down, start_viewer},
     output::{stdout, warn_if_stdout_is_public, write_to_stdout},
     pipe::Blocking,
     plural::count,
     progress::Progress,
-    schedule::{change_failure, rfc_3339},
+    schedule::rfc_3339,
     stderr,
     stop::Stop,
 };
@@ -70,41 +63,10 @@ pub(crate) async fn run(args: BackupArgs, stop: Stop) -> Result<Exit, Failure> {
 /// Writes a backup to a file, and describes it.
 async fn write_backup(args: &NodeArgs, file: &Path, stop: &Stop) -> Result<String, Failure> {
     with_node(args, stop, "stopped: no backup is written", async |node| {
-        warn_of_local_queues(node).await;
         let contents = transfer(node.backup(file), file).await?;
         Ok(format!("backed up {contents}\n"))
     })
     .await
-}
-
-/// Names the local queues that have jobs, because no backup contains those.
-async fn warn_of_local_queues(node: &Node) {
-    let asking = node.nodes_with_queues().into_iter().map(|id| internal::own_statuses(node, id));
-    let (statuses, stranded) = join(join_all(asking), node.stranded_jobs()).await;
-
-    let mut names = BTreeSet::new();
-    let mut last_error = None;
-    for status in statuses {
-        match status {
-            Ok(mut queues) => {
-                // A closed queue is one that has failed to open. It may have jobs, although its counts are 0.
-                queues.retain(|queue| queue.is_closed || queue.jobs != JobCounts::default());
-                names.extend(queues.into_iter().map(|queue| queue.name));
-            }
-            Err(error) => last_error = Some(error),
-        }
-    }
-    match stranded {
-        Ok(stranded) => names.extend(stranded.into_iter().map(|jobs| jobs.queue)),
-        Err(error) => last_error = Some(error),
-    }
-
-    if !names.is_empty() {
-        warn!(target: TARGET, "the backup lacks the jobs of the local queues {}: `dchan jobs NAME --replicate` includes one in later backups", quoted(&names));
-    }
-    if let Some(error) = last_error {
-        warn!(target: TARGET, "it is unknown whether the cluster has local queues that the backup lacks: {}", Escaped(&error.to_string()));
-    }
 }
 
 /// Runs `dchan restore`.
@@ -262,9 +224,4 @@ fn describe(summary: &BackupSummary) -> String {
         count(summary.remembered, "remembered id"),
         rfc_3339(summary.taken_at).unwrap_or("a time after the year 9999".into()),
     )
-}
-
-fn quoted(names: &BTreeSet<Namespace>) -> String {
-    let names: Vec<_> = names.iter().map(|name| Quoted(name.as_str()).to_string()).collect();
-    names.join(", ")
 }

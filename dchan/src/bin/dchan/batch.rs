@@ -12,14 +12,13 @@ use tracing::{info, warn};
 
 use crate::{
     args::BatchArgs,
+    errors::{change_failure, queue_failure},
     escape::{Escaped, to_json},
     exit::{Exit, Failure},
-    job_control::queue_failure,
     log::TARGET,
     node::{give_up_when_cut_off, shut_down, start_viewer},
     output::write_to_stdout,
     progress::{Progress, bar},
-    schedule::change_failure,
     stop::{STOPPED_WITHOUT_ANSWER, Stop},
     table::table,
 };

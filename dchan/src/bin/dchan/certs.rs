@@ -127,7 +127,6 @@ fn issue_identity(cluster: &str, dir: &Path) -> anyhow::Result<String> {
          \n\
          Next, copy it to each machine, and start the founders with\n  \
          dchan node --identity {name}{option} --peers HOST:7001,HOST:7001,HOST:7001 --data DIR\n\
-         Nodes of dchan 0.3 or earlier refuse it: upgrade all nodes first.\n\
          To renew it, move it away, issue it again, and replace the file of each node: it reads it again without a \
          restart.\n",
         path = path.display()
@@ -155,8 +154,7 @@ fn issue_for_viewer(cluster: &str, dir: &Path) -> anyhow::Result<String> {
          {key}  its key: its holder sees all jobs in the dashboard, and can change nothing\n\
          \n\
          Next, join both in one file, and import that and {ca} into the browser:\n  \
-         openssl pkcs12 -export -in {certificate} -inkey {key} -out {stem}.p12\n\
-         The dashboards of dchan 0.4 to 0.7 refuse it, and that of 0.3 lets it act: upgrade all nodes first.\n"
+         openssl pkcs12 -export -in {certificate} -inkey {key} -out {stem}.p12\n"
     ))
 }
 

@@ -22,7 +22,7 @@ pub(crate) enum Exit {
     CallFailed = 5,
     /// A call has not run: no server was there, or none was free.
     NotCalled = 6,
-    /// A call, a push to a replicated queue or a change of the founders has no answer, and may still take effect.
+    /// A call, a push or a change of the founders has no answer, and may still take effect.
     NoAnswer = 7,
     /// A signal stopped the command before it was ready, or a second signal ended it at once.
     Interrupted = 130,

@@ -6,29 +6,25 @@ use std::{
     io::{self, IsTerminal},
     ops::ControlFlow,
     path::Path,
-    pin::pin,
 };
 
 use anyhow::anyhow;
-use dchan::{
-    JobId, JobState, Namespace, QueueError,
-    internal::{Export, ExportedJob},
-};
-use dchan_jobs::internal::{Client, ClientError, Condition, ExportedOrError, Scan, Selection};
-use futures::{StreamExt, future::join};
+use dchan::{JobId, JobState, Namespace, internal::ExportedJob};
+use dchan_jobs::internal::{Client, Condition, ExportedOrError, Scan, Selection};
+use futures::future::join;
 use tokio::{sync::mpsc, task::spawn_blocking};
 use tracing::{error, warn};
 
 use self::files::Files;
 use crate::{
+    errors::queue_failure,
     escape::{Escaped, escape_json},
     exit::{Exit, Failure},
     job_line,
-    jobs::count_jobs,
+    jobs::{count_jobs, report_near_miss},
     log::TARGET,
     output::{warn_if_stdout_is_public, write_to_stdout},
     progress::Progress,
-    queue_store::QueueStore,
     stderr,
     stop::Stop,
 };
@@ -55,10 +51,10 @@ pub(crate) struct Exporter<'a> {
 }
 
 impl<'a> Exporter<'a> {
-    pub(crate) fn new(state: Option<JobState>, stop: &'a Stop) -> Self {
+    pub(crate) fn new(stop: &'a Stop) -> Self {
         warn_if_stdout_is_public();
         Self {
-            state,
+            state: None,
             stop,
             buffer: Vec::new(),
             buffered_bytes: 0,
@@ -69,56 +65,41 @@ impl<'a> Exporter<'a> {
         }
     }
 
-    /// Writes the jobs of one queue. The outer error is a failure of stdout, which ends the command. The inner error is
-    /// the queue's, after which other queues can still be exported.
-    pub(crate) async fn export(
-        &mut self,
-        store: &QueueStore<'_>,
-        queue: &Namespace,
-    ) -> Result<Result<(), QueueError>, Failure> {
-        let mut export = Export::new(store.export_source(), queue);
-        loop {
-            let mut page = match export.next_page().await {
-                Ok(page) if page.is_empty() => return Ok(Ok(())),
-                Ok(page) => page,
-                Err(error) => return Ok(Err(error)),
-            };
-            page.retain(|job| self.is_wanted(job.state));
-
-            let mut jobs = pin!(export.read(page));
-            while let Some((id, job)) = jobs.next().await {
-                match job {
-                    Ok(Some(job)) => self.write(job).await?,
-                    // The job has ended since it was listed.
-                    Ok(None) => {}
-                    Err(QueueError::Refused(why) | QueueError::Unreadable(why)) => {
-                        self.skip(id, &why)
-                    }
-                    Err(error) => return Ok(Err(error)),
-                }
-            }
-        }
-    }
-
-    /// Like [`export`](Self::export) for the replicated queue, with whole pages of jobs if its leader can send those.
-    pub(crate) async fn export_replicated(
-        &mut self,
+    /// Writes all jobs of a queue, or those that are exported in this state.
+    pub(crate) async fn export_queue(
+        mut self,
         client: &Client,
         queue: &Namespace,
-    ) -> Result<Result<(), QueueError>, Failure> {
-        match self.selection_for(client, queue).await {
-            Ok(Some(selection)) => self.export_selected(client, selection).await,
-            Ok(None) => self.export(&QueueStore::Replicated(client), queue).await,
-            Err(error) => Ok(Err(error.into())),
-        }
+        state: Option<JobState>,
+    ) -> Result<(), Failure> {
+        self.state = state;
+        let selection = selection_for(client, queue, state).await;
+        let unread = self.write_selected(client, selection).await?;
+        self.finish(unread).await
     }
 
-    /// Like [`export`](Self::export) for the jobs of a selection. Each page is written while the leader reads the next.
+    /// Writes the jobs of a selection. If there are none, names a job that nearly matches.
     pub(crate) async fn export_selected(
+        mut self,
+        client: &Client,
+        selection: Selection,
+    ) -> Result<(), Failure> {
+        let unread = self.write_selected(client, selection.clone()).await?;
+
+        let has_met_no_job = self.written + self.skipped + self.follow_ups == 0;
+        if unread.is_none() && has_met_no_job {
+            report_near_miss(client, &selection, self.stop).await;
+        }
+        self.finish(unread).await
+    }
+
+    /// Writes each page while the leader reads the next. Returns the failure for a queue that could be read only in part,
+    /// and fails if stdout does.
+    async fn write_selected(
         &mut self,
         client: &Client,
         selection: Selection,
-    ) -> Result<Result<(), QueueError>, Failure> {
+    ) -> Result<Option<Failure>, Failure> {
         let mut scan = Scan::new(client, selection);
         let progress = if io::stdout().is_terminal() {
             Progress::hidden()
@@ -132,16 +113,16 @@ impl<'a> Exporter<'a> {
             written?;
             page = match next {
                 Ok(page) => page,
-                Err(error) => return Ok(Err(error.into())),
+                Err(error) => return Ok(Some(queue_failure(error.into()))),
             };
             progress.follow(&scan);
         }
 
         self.write_page(page).await?;
-        Ok(Ok(()))
+        Ok(None)
     }
 
-    /// Writes the selected jobs of a replicated queue from the files at `path`.
+    /// Writes the selected jobs of a queue from the files at `path`.
     pub(crate) async fn export_files(
         mut self,
         path: &Path,
@@ -176,21 +157,13 @@ impl<'a> Exporter<'a> {
         }
 
         let damage = reading.await.map_err(|error| Failure::new(Exit::Broken, error))??;
-        self.finish(damage.is_none()).await?;
-        match damage {
-            Some(damage) => Err(damage),
-            None => Ok(Exit::Done),
-        }
+        self.finish(damage).await?;
+        Ok(Exit::Done)
     }
 
-    /// Returns whether no job was written, and none left out.
-    pub(crate) fn has_met_no_job(&self) -> bool {
-        self.written + self.skipped + self.follow_ups == 0
-    }
-
-    /// Writes the remaining lines, and a summary to stderr. `is_complete` says whether all queues could be read. Fails
-    /// if jobs were skipped.
-    pub(crate) async fn finish(mut self, is_complete: bool) -> Result<(), Failure> {
+    /// Writes the remaining lines, and a summary to stderr. Fails if jobs were skipped, or with `unread`, which says why a
+    /// part of the queue could not be read.
+    async fn finish(mut self, unread: Option<Failure>) -> Result<(), Failure> {
         self.flush().await?;
 
         if self.members > 0 {
@@ -200,40 +173,21 @@ impl<'a> Exporter<'a> {
             warn!(target: TARGET, "the export leaves out {} waiting for the end of a batch: `dchan backup` keeps such follow-ups", count_jobs(self.follow_ups));
         }
 
-        let note = if is_complete && self.skipped == 0 {
+        let note = if unread.is_none() && self.skipped == 0 {
             ""
         } else {
             ", but the export is incomplete"
         };
         stderr::print(&format!("{} exported{note}\n", count_jobs(self.written)));
 
+        if let Some(failure) = unread {
+            return Err(failure);
+        }
         if self.skipped > 0 {
             let error = anyhow!("{} could not be read", count_jobs(self.skipped));
             return Err(Failure::new(Exit::Broken, error));
         }
         Ok(())
-    }
-
-    /// Returns a selection that has at least the wanted jobs, or `None` if there is no queue that can be scanned.
-    async fn selection_for(
-        &self,
-        client: &Client,
-        queue: &Namespace,
-    ) -> Result<Option<Selection>, ClientError> {
-        let all = Selection::new(queue.clone());
-        if client.status(queue).await?.is_none()
-            || !Scan::new(client, all.clone()).is_supported().await?
-        {
-            return Ok(None);
-        }
-
-        let state = match self.state {
-            Some(JobState::Delayed) => JobState::Delayed,
-            Some(JobState::Failed) if !may_run_last_attempt(client, &all).await => JobState::Failed,
-            // A new leader refuses to select waiting or running jobs while it seeks the workers of some.
-            _ => return Ok(Some(all)),
-        };
-        Ok(Some(all.and(Condition::State(state))))
     }
 
     async fn write_page(&mut self, page: Vec<ExportedOrError>) -> Result<(), Failure> {
@@ -298,6 +252,18 @@ fn to_lines(jobs: Vec<ExportedJob>) -> anyhow::Result<String> {
     Ok(escape_json(String::from_utf8(lines)?))
 }
 
+/// Returns a selection that has at least the jobs that are exported in this state.
+async fn selection_for(client: &Client, queue: &Namespace, state: Option<JobState>) -> Selection {
+    let all = Selection::new(queue.clone());
+    let state = match state {
+        Some(JobState::Delayed) => JobState::Delayed,
+        Some(JobState::Failed) if !may_run_last_attempt(client, &all).await => JobState::Failed,
+        // A new leader refuses to select waiting or running jobs while it seeks the workers of some.
+        _ => return all,
+    };
+    all.and(Condition::State(state))
+}
+
 /// Returns `false` if no job is running its last attempt. An export shows such a job as failed, unlike a selection.
 async fn may_run_last_attempt(client: &Client, all: &Selection) -> bool {
     let mut scan = Scan::new(client, all.clone().and(Condition::State(JobState::Running)));
@@ -313,7 +279,7 @@ async fn may_run_last_attempt(client: &Client, all: &Selection) -> bool {
     false
 }
 
-/// Prints the names of the replicated queues in the files at `path`, one on each line.
+/// Prints the names of the queues in the files at `path`, one on each line.
 pub(crate) async fn list_files(path: &Path, stop: &Stop) -> Result<Exit, Failure> {
     let path = path.to_owned();
     let opening = spawn_blocking(move || Files::open(path));

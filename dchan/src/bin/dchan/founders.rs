@@ -30,7 +30,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 struct Listing {
     founders: Vec<Founder>,
     has_leader: bool,
-    /// The replicas of the replicated queues. The founders are listed even if these are unknown.
+    /// The replicas of the queues. The founders are listed even if these are unknown.
     replicas: Result<Vec<CopyRow>, QueueError>,
 }
 
@@ -116,7 +116,7 @@ async fn make_change(
     Err(Failure::new(Exit::NoAnswer, error))
 }
 
-/// Returns whether a change that has timed out was only waiting for the replicated queues to move, because the founders
+/// Returns whether a change that has timed out was only waiting for the queues to move, because the founders
 /// themselves have changed.
 async fn is_moving(node: &Node, change: &FounderChange) -> bool {
     let Ok(founders) = node.founders().await else {
@@ -129,11 +129,11 @@ async fn is_moving(node: &Node, change: &FounderChange) -> bool {
         return false;
     }
 
-    // If the question fails, the cluster may have such queues.
+    // If the question fails, the cluster may have queues.
     internal::has_replicated_queues(node).await.unwrap_or(true)
 }
 
-/// Returns the failure for a change whose founders are in place, but whose replicated queues have not moved to them.
+/// Returns the failure for a change whose founders are in place, but whose queues have not moved to them.
 fn not_moved(error: &MembershipError) -> Failure {
     let error = anyhow!(
         "{error}. Keep any former founder running until `dchan founders` succeeds and no longer names it"
@@ -141,7 +141,7 @@ fn not_moved(error: &MembershipError) -> Failure {
     Failure::new(Exit::NoAnswer, error)
 }
 
-/// Returns the replicas of the replicated queues. There are none if the cluster has never had such queues.
+/// Returns the replicas of the queues. There are none if the cluster has never had a queue.
 async fn replicas(node: &Node) -> Result<Vec<CopyRow>, QueueError> {
     match internal::replicas(node).await? {
         Some((_leader, replicas)) => Ok(replicas),
@@ -149,7 +149,7 @@ async fn replicas(node: &Node) -> Result<Vec<CopyRow>, QueueError> {
     }
 }
 
-/// The replicas of the replicated queues as a table, after an empty line. It is empty if there are none.
+/// The replicas of the queues as a table, after an empty line. It is empty if there are none.
 pub(crate) fn replicas_table(replicas: &[CopyRow]) -> String {
     if replicas.is_empty() {
         return String::new();

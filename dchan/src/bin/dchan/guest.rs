@@ -81,7 +81,7 @@ enum Owner {
 
 /// Finds out whose directory this is, without changing it.
 async fn owner(dir: &Path) -> Owner {
-    // Only a founder has replicated queues. This check spares `Recovery::inspect`, which would read all their jobs.
+    // Only a founder has a replica of the queues. This check spares `Recovery::inspect`, which would read all their jobs.
     if StoppedQueues::exist_in(dir) {
         return Owner::Founder;
     }

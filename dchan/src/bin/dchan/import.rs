@@ -1,4 +1,4 @@
-//! `dchan push --import`: adds exported jobs to a replicated queue, and says which of them are in no queue afterwards.
+//! `dchan push --import`: adds exported jobs to a queue, and says which of them are in no queue afterwards.
 //!
 //! A queue may remember the id of a job that was removed, and no command frees such an id. `--revive` therefore adds the
 //! job under an id that is derived from its own, where a repeat of the import finds it.
@@ -74,10 +74,6 @@ impl PushTarget for Importer {
     const STORED: &str = "in the queue";
 
     type Outcome = Imported;
-
-    fn is_replicated(&self) -> bool {
-        true
-    }
 
     fn push(&mut self, message: Bytes, _: Option<JobId>) -> Result<Pushing<Imported>, String> {
         let job = job_line::read(&message).map_err(|why| format!("is no exported job: {why}"))?;

@@ -1,4 +1,4 @@
-//! `dchan jobs NAME ID`: shows one job of a replicated queue.
+//! `dchan jobs NAME ID`: shows one job.
 
 use std::collections::BTreeMap;
 

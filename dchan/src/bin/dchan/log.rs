@@ -21,9 +21,9 @@ pub(crate) const TARGET: &str = "dchan::cli";
 
 /// The log filter without `-v`. It hides the membership's repeated warnings about waiting, because the commands and the
 /// node's health report each cause once.
-const DEFAULT_FILTER: &str = "error,dchan=warn,dchan_raft::founding=error,dchan_raft::shared=error,\
-                       dchan_raft::stranded=error,dchan::cli=info,dchan::health=info,dchan::outbox=info,\
-                       dchan::actions=info";
+const DEFAULT_FILTER: &str = "error,dchan=warn,dchan_raft::bootstrap=error,\
+    dchan_raft::telemetry::log_backoff=error,dchan_raft::leadership::quorum_loss=error,\
+    dchan::cli=info,dchan::health=info,dchan::outbox=info,dchan::actions=info";
 
 /// What `dchan node` adds to that filter. Other commands are rarely meant to be founders, and many run for only a moment.
 const NODE_FILTER: &str = "dchan::role=info";

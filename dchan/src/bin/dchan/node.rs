@@ -55,10 +55,6 @@ pub(crate) async fn run(command: PlainNodeArgs, stop: Stop) -> Result<Exit, Fail
     if let Some(limit) = max_memory {
         builder = builder.max_memory(limit.0);
     }
-    if args.data.is_some() {
-        // The node then also stores the local queues of nodes that have no data directory.
-        builder = builder.keep_queues();
-    }
 
     let node = start_serving(builder, http.as_ref(), proxy, &args, &stop).await?;
     match &args.data {

@@ -68,10 +68,6 @@ impl PushTarget for Publisher {
 
     type Outcome = Published;
 
-    fn is_replicated(&self) -> bool {
-        true
-    }
-
     fn push(&mut self, message: Bytes, id: Option<JobId>) -> Result<Pushing<Published>, String> {
         let event = Payload::read(message, self.args.input.json, None)?;
         let publish = self.publish(event, id);

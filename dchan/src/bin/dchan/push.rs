@@ -1,19 +1,13 @@
 //! `dchan push`: enqueues the input as jobs.
-//!
-//! The jobs go to one of two kinds of queue. The *replicated* queue is stored on all founders. A *local* queue is on
-//! the disk of one node: this one if it has a data directory, and otherwise a *keeper*, which is a node that stores
-//! queues for others.
 
 use std::time::Duration;
 
 use anyhow::anyhow;
 use bytes::Bytes;
 use dchan::{
-    Headers, JobId, JobState, Namespace, Node, OpenQueueError, Push, PushOutcome, Queue,
-    QueueError, ReplicatedPush, ReplicatedQueue, internal,
+    Headers, JobId, JobState, Node, OpenQueueError, PushOutcome, ReplicatedPush, ReplicatedQueue,
 };
-use dchan_jobs::internal::push_warnings;
-use futures::{FutureExt, future::join_all};
+use futures::FutureExt;
 use tokio::time::timeout;
 use tracing::{info, warn};
 
@@ -28,26 +22,17 @@ use crate::{
     payload::Payload,
     push_input::PushInput,
     push_session::{Counted, NotPushed, PushSession, PushTarget, Pushing},
-    queue_store::QueueStore,
     stderr,
     stop::Stop,
 };
 
 /// How long to wait for the status of a queue, which is needed only for a warning.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
-/// The highest limit of attempts that a local queue supports.
-const MAX_LOCAL_ATTEMPTS: u8 = 15;
 
 /// Runs `dchan push`.
 pub(crate) async fn run(args: PushArgs, stop: Stop) -> Result<Exit, Failure> {
     let headers: Headers = args.headers.iter().cloned().collect();
     headers.check().map_err(|error| Failure::new(Exit::Usage, error))?;
-    let is_above_local_limit =
-        args.attempts.is_some_and(|attempts| attempts > u32::from(MAX_LOCAL_ATTEMPTS));
-    if is_above_local_limit && !args.is_replicated() {
-        let error = anyhow!("--attempts above {MAX_LOCAL_ATTEMPTS} needs --replicated");
-        return Err(Failure::new(Exit::Usage, error));
-    }
 
     let mut input = if args.import {
         PushInput::of_export(&args.input)
@@ -61,27 +46,13 @@ pub(crate) async fn run(args: PushArgs, stop: Stop) -> Result<Exit, Failure> {
     let node = start_with_http(&args.node, &args.http, &stop).await?;
     // If the node loses its cluster for good, this requests `stop`, so that the summary is still printed.
     let _watching = give_up_when_cut_off(&node, &stop);
-    let target = match open(&node, &args).await {
-        Ok(target) => target,
+    let queue = match open(&node, &args).await {
+        Ok(queue) => queue,
         Err(error) => {
             shut_down(node).await;
             return Err(open_failure(error));
         }
     };
-
-    if !args.is_replicated() {
-        // A replicated queue logs these warnings by itself. A job of a local queue has no expiry that its delay could
-        // exceed, so only an empty unique key can cause one.
-        for warning in push_warnings(args.unique.as_deref(), Duration::ZERO, None) {
-            warn!(target: TARGET, "{warning}");
-        }
-        if has_disk(&node) {
-            warn!(target: TARGET, "the jobs go into this command's own data directory, and run only while a node has it open: start `dchan node` with it afterwards, or push without one");
-        }
-        if !args.local {
-            warn_of_single_disk(&node, &args).await;
-        }
-    }
     info!(target: TARGET, addr = %node.addr(), queue = %args.queue, "ready");
 
     let waits_for_room = args.wait_for_room;
@@ -94,7 +65,7 @@ pub(crate) async fn run(args: PushArgs, stop: Stop) -> Result<Exit, Failure> {
     }
 
     let base_id = args.ids;
-    let pusher = Pusher { target, args, headers, answered: 0, has_warned_of_failed_job: false };
+    let pusher = Pusher { queue, args, headers, answered: 0, has_warned_of_failed_job: false };
     run_session(PushSession::new(pusher, input, base_id, waits_for_room), node, &stop).await
 }
 
@@ -110,55 +81,16 @@ async fn run_session(
 }
 
 /// Opens the queue with the settings of the arguments.
-async fn open(node: &Node, args: &PushArgs) -> Result<Target, OpenQueueError> {
-    if args.is_replicated() {
-        let mut opening = node.jobs(args.queue.as_str());
-        if let Some(attempts) = args.attempts {
-            warn_of_other_attempts(vec![QueueStore::replicated(node)], args, attempts).await;
-            opening = opening.attempts(attempts);
-        }
-        return Ok(Target::Replicated(opening.await?));
-    }
-
-    // The queue is first opened without `--attempts`, because it reports its present limit only while it is open.
-    let unchanged = open_local(node, args, None).await?;
-    let Some(attempts) = args.attempts else {
-        return Ok(Target::Local(unchanged));
-    };
-
-    let stores = if has_disk(node) {
-        vec![QueueStore::local(node, node.id())]
-    } else {
-        node.nodes_with_queues()
-            .into_iter()
-            .map(|keeper| QueueStore::Local(node.queues_at(keeper)))
-            .collect()
-    };
-    warn_of_other_attempts(stores, args, attempts).await;
-
-    let attempts = u8::try_from(attempts).unwrap_or(MAX_LOCAL_ATTEMPTS);
-    let queue = open_local(node, args, Some(attempts)).await?;
-    Ok(Target::Local(queue))
-}
-
-/// Opens the local queue, and sets its limit of attempts if one is given.
-#[expect(deprecated, reason = "copies go on working")]
-async fn open_local(
-    node: &Node,
-    args: &PushArgs,
-    attempts: Option<u8>,
-) -> Result<Queue<Payload>, OpenQueueError> {
-    let mut opening = node.local_queue(args.queue.as_str());
-    if let Some(copies) = args.copies {
-        opening = opening.copies(copies);
-    }
-    if let Some(attempts) = attempts {
+async fn open(node: &Node, args: &PushArgs) -> Result<ReplicatedQueue<Payload>, OpenQueueError> {
+    let mut opening = node.jobs(args.queue.as_str());
+    if let Some(attempts) = args.attempts {
+        warn_of_other_attempts(node, args, attempts).await;
         opening = opening.attempts(attempts);
     }
     opening.await
 }
 
-/// Returns the failure for a queue that did not open. A missing quorum is reported like a push that no keeper takes:
+/// Returns the failure for a queue that did not open. A missing quorum is reported like one that a push meets:
 /// with the summary, and with the same exit code.
 fn open_failure(error: OpenQueueError) -> Failure {
     let OpenQueueError::NoQuorum(_) = error else {
@@ -170,81 +102,26 @@ fn open_failure(error: OpenQueueError) -> Failure {
     Failure::new(Exit::Broken, anyhow!("{error}; no job is stored"))
 }
 
-/// Whether the node stores its jobs itself.
-fn has_disk(node: &Node) -> bool {
-    node.nodes_with_queues().contains(&node.id())
-}
-
-/// Warns if the jobs of a command that has chosen no kind of queue are stored only once.
-async fn warn_of_single_disk(node: &Node, args: &PushArgs) {
-    if args.copies.is_some_and(|copies| copies > 0) {
+/// Warns if `attempts` changes the limit for jobs that are in the queue already.
+async fn warn_of_other_attempts(node: &Node, args: &PushArgs, attempts: u32) {
+    // If the leader does not answer, the opening of the queue reports that.
+    let Ok(Ok(queues)) = timeout(STATUS_TIMEOUT, node.queues()).await else {
         return;
-    }
+    };
+    let Some(queue) = queues.iter().find(|queue| queue.name == args.queue) else {
+        return;
+    };
 
-    // A keeper passes the jobs on if their name is replicated, but a node with a disk of its own does not.
-    let mut condition = "";
-    if !has_disk(node) {
-        match timeout(STATUS_TIMEOUT, is_replicated_already(node, &args.queue)).await {
-            Ok(Ok(true)) => return,
-            Ok(Ok(false)) => {}
-            Ok(Err(_)) | Err(_) => condition = "unless the queue is replicated already, ",
-        }
-    }
-
-    warn!(target: TARGET, "{condition}the jobs go to a single disk, and are lost with it: give --replicated to store them on all founders, or --local if one disk is enough");
-}
-
-/// Returns whether the cluster has a replicated queue with this name.
-async fn is_replicated_already(node: &Node, queue: &Namespace) -> Result<bool, QueueError> {
-    // A cluster that has never had replicated queues has no leader for them that could be asked.
-    if !internal::has_replicated_queues(node).await? {
-        return Ok(false);
-    }
-
-    let status = internal::queue_client(node).status(queue).await?;
-    Ok(status.is_some())
-}
-
-/// Warns if `attempts` changes the limit for jobs that are in the queue already. `stores` are where the queue may be.
-async fn warn_of_other_attempts(stores: Vec<QueueStore<'_>>, args: &PushArgs, attempts: u32) {
-    let asking = stores
-        .into_iter()
-        .map(|store| async move { timeout(STATUS_TIMEOUT, store.status()).await });
-    let answers = join_all(asking).await;
-
-    let mut jobs = 0;
-    let mut before = 0;
-    for answer in answers {
-        // A keeper that does not answer gets no job either, so its limit does not change.
-        let Ok(Ok(statuses)) = answer else {
-            continue;
-        };
-        for status in statuses {
-            if status.name == args.queue
-                && let Some(present) = status.attempts
-                && present != attempts
-            {
-                jobs += status.jobs.waiting + status.jobs.delayed + status.jobs.running;
-                before = present;
-            }
-        }
-    }
-
-    if jobs > 0 {
+    let jobs = queue.jobs.waiting + queue.jobs.delayed + queue.jobs.running;
+    let before = queue.attempts;
+    if before != attempts && jobs > 0 {
         warn!(target: TARGET, "--attempts is a setting of the whole queue: it goes from {before} to {attempts}, also for the {} in it", count_jobs(jobs));
     }
 }
 
-/// Where the jobs go.
-enum Target {
-    /// The local queue on a keeper, or on the disk of this node.
-    Local(Queue<Payload>),
-    Replicated(ReplicatedQueue<Payload>),
-}
-
 /// Pushes messages to a queue, with the options of the command.
 struct Pusher {
-    target: Target,
+    queue: ReplicatedQueue<Payload>,
     args: PushArgs,
     headers: Headers,
     /// How many messages were added or known.
@@ -259,23 +136,10 @@ impl PushTarget for Pusher {
 
     type Outcome = PushOutcome;
 
-    fn is_replicated(&self) -> bool {
-        self.args.is_replicated()
-    }
-
     fn push(&mut self, message: Bytes, id: Option<JobId>) -> Result<Pushing<PushOutcome>, String> {
-        match &self.target {
-            Target::Local(queue) => {
-                let job = Payload::read(message, self.args.input.json, None)?;
-                let push = self.local_push(queue, job);
-                Ok(async move { push.with_outcome().await.map_err(NotPushed::from) }.boxed())
-            }
-            Target::Replicated(queue) => {
-                let job = Payload::read(message, self.args.input.json, None)?;
-                let push = self.replicated_push(queue, job, id);
-                Ok(async move { push.await.map_err(NotPushed::from) }.boxed())
-            }
-        }
+        let job = Payload::read(message, self.args.input.json, None)?;
+        let push = self.push_with_options(job, id);
+        Ok(async move { push.await.map_err(NotPushed::from) }.boxed())
     }
 
     fn describe_excess() -> String {
@@ -322,30 +186,10 @@ impl Pusher {
         }
     }
 
-    /// Builds a push to a local queue, with the options of the command.
-    fn local_push(&self, queue: &Queue<Payload>, job: Payload) -> Push<Payload> {
-        let mut push = queue.push(job).headers(self.headers.clone());
-        if let Some(delay) = self.args.after {
-            push = push.after(delay);
-        }
-        if let Some(key) = &self.args.unique {
-            push = push.unique(key);
-        }
-        if let Some(id) = self.args.id {
-            push = push.id(id);
-        }
-        push
-    }
-
-    /// Builds a push to a replicated queue, with the options of the command.
-    fn replicated_push(
-        &self,
-        queue: &ReplicatedQueue<Payload>,
-        job: Payload,
-        id: Option<JobId>,
-    ) -> ReplicatedPush<Payload> {
+    /// Builds a push with the options of the command.
+    fn push_with_options(&self, job: Payload, id: Option<JobId>) -> ReplicatedPush<Payload> {
         let args = &self.args;
-        let mut push = queue.push(job).headers(self.headers.clone());
+        let mut push = self.queue.push(job).headers(self.headers.clone());
         if let Some(delay) = args.after {
             push = push.after(delay);
         }

@@ -32,7 +32,7 @@ use crate::{
 
 /// The maximum number of concurrent pushes. They can share one fsync (group commit).
 const MAX_IN_FLIGHT: usize = 256;
-/// Jobs above this size go to a replicated queue one at a time, which bounds the memory of those in flight.
+/// Jobs above this size are pushed one at a time, which bounds the memory of those in flight.
 const LARGE_JOB: usize = 128 << 10;
 
 /// Where a [`PushSession`] puts the messages: a queue or a topic.
@@ -44,8 +44,6 @@ pub(crate) trait PushTarget {
 
     /// The answer to a push that has succeeded.
     type Outcome: Send + 'static;
-
-    fn is_replicated(&self) -> bool;
 
     /// Returns the future that pushes a message, or why the message cannot be pushed. `id` follows from `--ids`.
     fn push(&mut self, message: Bytes, id: Option<JobId>)
@@ -242,13 +240,13 @@ impl<T: PushTarget> PushSession<T> {
     /// Returns the number of pushes in flight at which the message after `line` has to wait. With 1, it waits until the
     /// push of `line` and all earlier ones have ended.
     fn window_for(&self, line: &Line) -> usize {
-        // Until a keeper has answered, pushes may be repeated, which would mix up their order.
+        // The first push goes alone, so that a queue that does not answer leaves only one message in doubt.
         if self.pushed + self.known == 0 {
             return 1;
         }
 
         match line {
-            Line::Whole(message) if message.len() > LARGE_JOB && self.target.is_replicated() => 1,
+            Line::Whole(message) if message.len() > LARGE_JOB => 1,
             _ => MAX_IN_FLIGHT,
         }
     }
@@ -354,9 +352,7 @@ impl<T: PushTarget> PushSession<T> {
         match result {
             Ok(()) if returned == 0 => Ok(Exit::Done),
             Ok(()) => Ok(Exit::Incomplete),
-            Err(error) if self.target.is_replicated() && !self.unconfirmed.is_empty() => {
-                Err(Failure::new(Exit::NoAnswer, error))
-            }
+            Err(error) if !self.unconfirmed.is_empty() => Err(Failure::new(Exit::NoAnswer, error)),
             Err(error) => Err(Failure::new(Exit::Broken, error)),
         }
     }

@@ -26,7 +26,7 @@ Use this only if most founders and their disks are gone for good. If their disks
 Examples:
   dchan recover --data /var/lib/dchan --dry-run
       shows how far this survivor's logs go; of several survivors, recover only the one whose logs go furthest, and
-      if they differ in that, the one whose replicated queues do
+      if they differ in that, the one whose queues do
   dchan recover --data /var/lib/dchan
       asks, and then recovers; start the node as before, and add new founders with `dchan founders add`
 
@@ -41,7 +41,6 @@ Exit codes:
 /// What the operator must know before a recovery.
 const CONSEQUENCES: &str = "
 A recovery makes this node the only founder of its cluster, and cannot be undone.
-- This node keeps its own queues. The own queues of lost nodes are lost, unless they have copies.
 - Changes of the view after the last log entry are lost. Running nodes register their receivers again.
 - A former founder that meets a node of the recovered cluster gives up its vote and joins.
 - Former founders that meet only each other are still a majority of the old cluster, and would run it beside this one.
@@ -113,7 +112,7 @@ fn describe(survivor: &Survivor) -> String {
         ("founders", founders.join(", ")),
         ("last log entry", format!("term {last_term}, index {last_index}")),
         ("view", format!("nodes: {nodes}, receivers: {receivers}")),
-        ("replicated queues", describe_queues(&survivor.queues)),
+        ("queues", describe_queues(&survivor.queues)),
         ("their last entry", describe_last_change(&survivor.queues, survivor.queues_changed_at)),
     ];
     table(&rows.map(|(name, value)| [name.to_owned(), value]))
@@ -137,22 +136,22 @@ fn describe_last_change(queues: &SurvivingQueues, time: Option<SystemTime>) -> S
     }
 }
 
-/// Continues [`CONSEQUENCES`] with what becomes of the replicated queues.
+/// Continues [`CONSEQUENCES`] with what becomes of the queues.
 fn queue_consequences(queues: &SurvivingQueues) -> &'static str {
     match queues {
         SurvivingQueues::Intact { .. } => {
             "\
-- The replicated queues go on from this node's last log entry. Later pushes are lost, even confirmed ones, and jobs that
+- The queues go on from this node's last log entry. Later pushes are lost, even confirmed ones, and jobs that
   ended later run again. Of several survivors, choose the one with the highest epoch, then term, and then index there.
 "
         }
         SurvivingQueues::Damaged(_) => {
             "\
-- ALL REPLICATED QUEUES ARE LOST, because this node's copy is damaged. Prefer a survivor with an intact copy. The copy is
+- ALL QUEUES ARE LOST, because this node's copy is damaged. Prefer a survivor with an intact copy. The copy is
   set aside, and `dchan jobs NAME --export --from DIR` reads what is left of it.
 "
         }
-        _ => "- If the cluster has replicated queues, all of them are lost, because this node has no copy. Prefer a survivor with one.\n",
+        _ => "- If the cluster has queues, all of them are lost, because this node has no copy. Prefer a survivor with one.\n",
     }
 }
 

@@ -1,18 +1,19 @@
-//! `dchan salvage`: rebuilds damaged queues in a data directory.
+//! `dchan salvage`: rebuilds the damaged replica of the queues in the data directory of a sole founder.
 
 use std::{
-    io::ErrorKind,
+    fs,
+    io::{self, ErrorKind},
     path::{Path, PathBuf},
 };
 
 use anyhow::anyhow;
-use dchan::{
-    internal::StoppedQueues,
-    salvage::{self, SalvageError, Salvaged},
-};
+use dchan::internal::StoppedQueues;
+use tokio::task::spawn_blocking;
+use tracing::warn;
 
 use crate::{
     exit::{Exit, Failure},
+    log::TARGET,
     output::write_to_stdout,
     recover::check_owner,
     stop::Stop,
@@ -20,96 +21,84 @@ use crate::{
 
 /// The text that `--help` prints below the options.
 pub(crate) const HELP: &str = "\
-Examples:
+Example:
   dchan salvage /var/lib/dchan
-      checks all queues and job copies of a stopped node, and rebuilds the damaged ones
-  dchan salvage /var/lib/dchan/queues/mails
-      rebuilds one queue that its node could not open; the node may keep running
+      checks the queues of a stopped node, and rebuilds them if they are damaged
 
-The replicated queues are rebuilt only on a sole founder. Any other founder replaces a damaged copy by itself.
+Only a sole founder needs this. Any other founder replaces a damaged copy by itself.
 
 Exit codes:
-  0    all queues can be opened, and all data was readable
-  1    all queues can be opened, but some jobs may have been lost or may run again
-  2    usage error: DIR is neither a data directory nor a queue, or it belongs to another user
-  3    a queue was skipped because a running node has it open
-  4    I/O error, or a queue was written by a newer version of dchan
+  0    the queues can be opened, and all data was readable
+  1    the queues can be opened, but some jobs may have been lost or may run again
+  2    usage error: DIR is no data directory, has only local queues of dchan 0.8, or belongs to another user
+  3    the node is still running
+  4    I/O error, or the queues were written by a newer version of dchan
   130  interrupted; run the command again";
+
+/// What to do with a damaged local queue, which nothing rebuilds.
+const FOR_LOCAL_QUEUES: &str = "A local queue of dchan 0.8 or earlier is not salvaged: \
+    `dchan jobs NAME --export --from DIR` writes its readable jobs, for `dchan push NAME --import`";
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct SalvageArgs {
-    /// The data directory of a stopped node, or the directory of one queue in it
+    /// The data directory of a stopped node
     #[arg(value_name = "DIR", value_parser = crate::args::path())]
     dir: PathBuf,
 }
 
-/// What became of one local queue, or of the replicated queues.
+/// What became of the queues.
 struct Report {
     text: String,
     exit: Exit,
 }
 
-/// Runs `dchan salvage`. A queue that cannot be salvaged does not stop the others.
+/// Runs `dchan salvage`.
 pub(crate) async fn run(args: SalvageArgs, stop: Stop) -> Result<Exit, Failure> {
-    let dirs = salvage::queue_dirs(&args.dir).map_err(local_failure)?;
-    let has_replicated = StoppedQueues::exist_in(&args.dir);
-    if dirs.is_empty() && !has_replicated {
-        write_to_stdout(format!("{}: there are no queues\n", args.dir.display()), &stop).await?;
-    }
+    let salvaging = spawn_blocking(move || salvage(&args.dir));
+    let joined = stop.interrupt(salvaging, "stopped: run the command again").await?;
+    let report = joined.map_err(|error| Failure::new(Exit::Broken, error))??;
 
-    let mut worst = Exit::Done;
-    for dir in dirs {
-        let salvaging = tokio::task::spawn_blocking({
-            let dir = dir.clone();
-            move || salvage_local(&dir)
-        });
-        let outcome = tokio::select! {
-            joined = salvaging => joined.map_err(|error| Failure::new(Exit::Broken, error))?,
-            () = stop.requested() => {
-                let error = anyhow!("stopped at {}: run the command again", dir.display());
-                return Err(Failure::new(Exit::Interrupted, error));
-            }
-        };
-        let exit = print_outcome(outcome, &stop).await?;
-        worst = worst.max(exit);
-    }
-
-    if has_replicated {
-        let salvaging = tokio::task::spawn_blocking(move || salvage_replicated(&args.dir));
-        let joined = stop.unless_stopped(salvaging).await?;
-        let outcome = joined.map_err(|error| Failure::new(Exit::Broken, error))?;
-        let exit = print_outcome(outcome, &stop).await?;
-        worst = worst.max(exit);
-    }
-
-    Ok(worst)
+    write_to_stdout(report.text, &stop).await?;
+    Ok(report.exit)
 }
 
-/// Prints a report to stdout or a failure to stderr, and returns its exit code. Fails only if stdout does.
-async fn print_outcome(outcome: Result<Report, Failure>, stop: &Stop) -> Result<Exit, Failure> {
-    match outcome {
-        Ok(report) => {
-            write_to_stdout(report.text, stop).await?;
-            Ok(report.exit)
+/// Finds out what a directory holds, and rebuilds its replica if that is damaged. Blocks.
+fn salvage(data: &Path) -> Result<Report, Failure> {
+    let dir = data.display();
+    if StoppedQueues::exist_in(data) {
+        if has_local_queues(data) {
+            warn!(target: TARGET, "{dir} also has local queues, which are not checked. {FOR_LOCAL_QUEUES}");
         }
-        Err(failure) => Ok(failure.report()),
+        return salvage_replica(data);
     }
+
+    if has_local_queues(data) {
+        let error = anyhow!("{dir} has only local queues. {FOR_LOCAL_QUEUES}");
+        return Err(Failure::new(Exit::Usage, error));
+    }
+    if !data.join("identity").is_file() {
+        let error = anyhow!("{dir} is not the data directory of a node. {FOR_LOCAL_QUEUES}");
+        return Err(Failure::new(Exit::Usage, error));
+    }
+    Ok(Report { text: format!("{dir}: there are no queues\n"), exit: Exit::Done })
 }
 
-/// Rebuilds the local queue in `dir` if it is damaged. Blocks.
-fn salvage_local(dir: &Path) -> Result<Report, Failure> {
-    match salvage::queue(dir).map_err(local_failure)? {
-        Some(salvaged) => Ok(describe_rebuilt(dir, &salvaged)),
-        None => Ok(Report { text: format!("{}: intact\n", dir.display()), exit: Exit::Done }),
-    }
+/// Returns whether a data directory has local queues whose jobs have not all moved, or copies of local queues.
+fn has_local_queues(data: &Path) -> bool {
+    ["queues", "queue-copies"]
+        .iter()
+        .any(|name| match fs::read_dir(data.join(name)) {
+            Ok(mut entries) => entries.next().is_some(),
+            // What cannot be listed may have jobs.
+            Err(error) => !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory),
+        })
 }
 
-/// Rebuilds the copy of the replicated queues in a data directory if it is damaged. Blocks.
-fn salvage_replicated(data: &Path) -> Result<Report, Failure> {
+fn salvage_replica(data: &Path) -> Result<Report, Failure> {
     check_owner(data)?;
 
-    let name = format!("the replicated queues in {}", data.display());
-    let queues = StoppedQueues::open(data).map_err(|error| replicated_failure(error, &name))?;
+    let name = format!("the queues in {}", data.display());
+    let queues = StoppedQueues::open(data).map_err(|error| salvage_failure(error, &name))?;
     let Some(damage) = queues.find_damage() else {
         return Ok(Report { text: format!("{name}: intact\n"), exit: Exit::Done });
     };
@@ -117,7 +106,7 @@ fn salvage_replicated(data: &Path) -> Result<Report, Failure> {
     // Damage in the log cuts off all later changes, so the lost jobs cannot be counted. Other damage loses only the
     // contents of single jobs. `find_damage` finds both kinds, and `damage` only the first.
     let is_cut = queues.damage().is_some();
-    let lost = queues.salvage().map_err(|error| replicated_failure(error, &name))?;
+    let lost = queues.salvage().map_err(|error| salvage_failure(error, &name))?;
 
     let count = if is_cut { "unknown".into() } else { lost.to_string() };
     let mut text = format!(
@@ -133,44 +122,7 @@ fn salvage_replicated(data: &Path) -> Result<Report, Failure> {
     Ok(Report { text, exit: Exit::Incomplete })
 }
 
-/// Describes a local queue that was rebuilt.
-fn describe_rebuilt(dir: &Path, salvaged: &Salvaged) -> Report {
-    let Salvaged {
-        damage, jobs, guessed, lost, unreadable_bytes, missing_files, set_aside, ..
-    } = salvaged;
-    let mut text = format!(
-        "{}: rebuilt: jobs={jobs} lost={lost} unreadable-bytes={unreadable_bytes} missing-files={missing_files}\n  \
-         The damage was in {damage}.\n  \
-         The old files are in {}.\n",
-        dir.display(),
-        set_aside.display()
-    );
-
-    // `guessed` counts the jobs whose type was lost.
-    let is_complete = *lost + *guessed + *missing_files == 0 && *unreadable_bytes == 0;
-    if !is_complete {
-        text += "  More jobs may be lost than could be counted, and jobs whose outcomes were lost run again.\n";
-    }
-    if *guessed > 0 {
-        text += &format!(
-            "  The type of {guessed} jobs was lost, so they are kept as failed ones: check them with `dchan jobs`, then retry them.\n"
-        );
-    }
-
-    let exit = if is_complete { Exit::Done } else { Exit::Incomplete };
-    Report { text, exit }
-}
-
-fn local_failure(error: SalvageError) -> Failure {
-    let exit = match error {
-        SalvageError::NotAQueue { .. } | SalvageError::OtherOwner { .. } => Exit::Usage,
-        SalvageError::InUse { .. } => Exit::Start,
-        _ => Exit::Broken,
-    };
-    Failure::new(exit, error)
-}
-
-fn replicated_failure(error: std::io::Error, name: &str) -> Failure {
+fn salvage_failure(error: io::Error, name: &str) -> Failure {
     let exit = match error.kind() {
         // A running node has the queues open.
         ErrorKind::ResourceBusy => Exit::Start,

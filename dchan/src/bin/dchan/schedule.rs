@@ -1,4 +1,4 @@
-//! `dchan schedule`: declares, changes and lists the schedules of replicated queues.
+//! `dchan schedule`: declares, changes and lists the schedules of queues.
 //!
 //! A schedule adds the same job to its queue at each *tick*: each time that its *timing*, `--cron` or `--every`, gives.
 //! To *declare* a schedule is to store it under its name, in place of any earlier one. The leader of the queues then
@@ -17,10 +17,10 @@ use tracing::warn;
 
 use crate::{
     args::ScheduleArgs,
+    errors::{change_failure, queue_failure},
     escape::{Escaped, Quoted, to_json},
     exit::{Exit, Failure},
     input::{Format, Source, describe_excess, largest_message},
-    job_control::{queue_failure, replicated_statuses},
     lines::Line,
     log::TARGET,
     node::{shut_down, start_viewer},
@@ -211,7 +211,7 @@ async fn change(
     name: &str,
     args: &ScheduleArgs,
 ) -> Result<String, Failure> {
-    // A cluster that has never had replicated queues has no leader for them that could be asked.
+    // A cluster that has never had queues has no leader for them that could be asked.
     if internal::has_replicated_queues(node).await.map_err(queue_failure)? {
         // `unopened` is a handle that does not create the queue.
         let changed = try_change(&internal::unopened(node, queue), name, args).await;
@@ -279,14 +279,14 @@ async fn retain(node: &Node, queue: &Namespace, names: &[String]) -> Result<Stri
     Ok(text)
 }
 
-/// Lists the schedules of all replicated queues, or `only` of one.
+/// Lists the schedules of all queues, or `only` of one.
 async fn list(node: &Node, only: Option<&Namespace>, as_json: bool) -> Result<String, Failure> {
-    let mut queues = replicated_statuses(node).await?;
+    let mut queues = node.queues().await.map_err(queue_failure)?;
     queues.retain(|queue| only.is_none_or(|name| queue.name == *name));
     if let Some(name) = only
         && queues.is_empty()
     {
-        let error = anyhow!("there is no replicated queue {}", Quoted(name.as_str()));
+        let error = anyhow!("there is no queue {}", Quoted(name.as_str()));
         return Err(Failure::new(Exit::Incomplete, error));
     }
 
@@ -352,15 +352,4 @@ pub(crate) fn rfc_3339(time: SystemTime) -> Option<String> {
     let mut text = String::new();
     std::fmt::write(&mut text, format_args!("{time}")).ok()?;
     Some(text)
-}
-
-/// Returns the failure for a change to a replicated queue. A refusal has its own exit code, because nothing has
-/// changed.
-pub(crate) fn change_failure(error: QueueError) -> Failure {
-    let exit = if matches!(error, QueueError::Refused(_)) {
-        Exit::Incomplete
-    } else {
-        Exit::Broken
-    };
-    Failure { exit, ..queue_failure(error) }
 }

@@ -43,9 +43,6 @@ use crate::{
 /// How long to wait, at the end, until receivers know of the sender.
 const RECEIVER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Why a receiver cannot get JSON.
-const NO_JSON: &str = "a receiver runs dchan 0.2 or earlier, which takes no JSON";
-
 /// Runs `dchan send`.
 pub(crate) async fn run(mut args: SendArgs, stop: Stop) -> Result<Exit, Failure> {
     // In a tree, the receiving nodes relay broadcasts to each other, so that this node sends fewer copies.
@@ -297,11 +294,6 @@ impl SendSession {
                     Ok(()) => self.progress.add(1, len),
                     Err(SendError::TooLarge { size, limit, .. }) => {
                         self.report_too_large(size, limit)
-                    }
-                    // JSON fails to encode only for a receiver that is too old for it.
-                    Err(SendError::Encode { .. }) if self.is_json => {
-                        let name = self.source.name(self.last_number);
-                        return Err(anyhow!("cannot send {name}: {NO_JSON}"));
                     }
                     Err(error) => return Err(error.without_value().into()),
                 }

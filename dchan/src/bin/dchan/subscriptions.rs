@@ -5,9 +5,9 @@ use dchan::{Namespace, Node, OpenQueueError, QueueError, internal};
 use serde::Serialize;
 
 use crate::{
+    errors::change_failure,
     escape::{Escaped, Quoted},
     exit::{Exit, Failure},
-    schedule::change_failure,
 };
 
 /// The head of the table of subscriptions.
@@ -66,7 +66,7 @@ pub(crate) async fn subscribe(
         return Ok("subscribed\n".into());
     };
     let (exit, text) = match error {
-        // The error's own text speaks of replication, but the queue may be replicated already.
+        // The error's own text speaks of creating the queue, which may exist already.
         OpenQueueError::NotReplicable(why) => {
             (Exit::Incomplete, format!("cannot subscribe: {why}"))
         }

@@ -13,8 +13,8 @@ use dchan_jobs::internal::Condition;
 use super::{AllOrOne, Command, JobsArgs, NodeArgs, SendArgs};
 
 /// The options of `dchan jobs` that change something, and that clap allows beside `--state` or `--count`.
-const CHANGES: [&str; 9] =
-    ["retry", "run-now", "discard", "cancel", "delete", "pause", "resume", "replicate", "forget"];
+const CHANGES: [&str; 8] =
+    ["retry", "run-now", "discard", "cancel", "delete", "pause", "resume", "replicate"];
 
 /// The options of `dchan jobs` that apply only to a selection of jobs.
 const SELECTING: [&str; 10] = [
@@ -45,11 +45,6 @@ pub(super) fn check(
         Command::Jobs(args) => check_jobs(args, &mut given)?,
         Command::Push(args) if args.revive && !args.import => {
             return Err("--revive needs --import".into());
-        }
-        Command::Push(args) if args.local && args.is_replicated() => {
-            return Err(
-                "--local cannot be used with --replicated, or an option that implies it".into()
-            );
         }
         Command::Restore(args) if args.check => given.warn_of_node_options("with --check"),
         Command::Outbox(args) if args.schema => {

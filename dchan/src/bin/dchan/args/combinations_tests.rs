@@ -44,7 +44,6 @@ const ABBREVIATIONS: [(&str, &str); 8] = [
 /// whose code reads it.
 const FORMS: &[(&str, &str)] = &[
     ("jobs", "--json NODE"),
-    ("jobs --forget=a:1", "NODE"),
     ("jobs q", "STATE SELECT --count=20 --json NODE"),
     (
         "jobs q --dry-run",
@@ -78,7 +77,6 @@ const FORMS: &[(&str, &str)] = &[
     ("jobs q --pause", "NODE"),
     ("jobs q --resume", "NODE"),
     ("jobs q --replicate", "NODE"),
-    ("jobs q --forget=a:1", "NODE"),
     ("jobs q --export", "STATE SELECT NODE"),
     ("jobs --from=d", "--timeout=1s"),
     ("jobs q --export --from=d", "STATE SELECT --timeout=1s"),
@@ -86,12 +84,9 @@ const FORMS: &[(&str, &str)] = &[
         "jobs q",
         "--at-once=1 --at-once-per-group=1 --rate=1/s --rate-per-group=1/s --at-most=1 --clear-limits NODE",
     ),
-    ("push q", "--local --after=1s --unique=k --id=ID --copies=1 PUSH"),
-    ("push q --replicated", REPLICATED_PUSH),
-    ("push q --replicated --unique=k --replace", REPLICATED_PUSH),
-    ("push q --replicated --unique=k --until-begun", REPLICATED_PUSH),
-    ("push q --batch=ID", REPLICATED_PUSH),
-    ("push q --ids=ID", REPLICATED_PUSH),
+    ("push q", ANY_PUSH),
+    ("push q --unique=k --replace", ANY_PUSH),
+    ("push q --unique=k --until-begun", ANY_PUSH),
     ("push q --after-batch=ID", "--wait-for-room JOB PUSH"),
     (
         "push q --import",
@@ -132,7 +127,7 @@ const FORMS: &[(&str, &str)] = &[
     ("salvage d", ""),
 ];
 
-const REPLICATED_PUSH: &str = "--after=1s --at=2030-01-01T00:00:00Z --unique=k --expires-after=1h --id=ID \
+const ANY_PUSH: &str = "--after=1s --at=2030-01-01T00:00:00Z --unique=k --expires-after=1h --id=ID \
     --ids=ID --batch=ID --remember=1h --wait-for-room JOB PUSH";
 
 struct Form {
@@ -279,7 +274,7 @@ fn a_requirement_that_clap_waives_gets_a_warning() {
 }
 
 #[test]
-fn what_local_queues_and_older_leaders_can_do_needs_no_selection() {
+fn a_state_or_a_group_alone_needs_no_scan() {
     let mut program = Args::command();
     for options in [
         "--state=failed --group=g",

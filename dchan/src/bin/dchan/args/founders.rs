@@ -17,10 +17,9 @@ pub(crate) struct FoundersArgs {
     /// The node's address, as `dchan list` prints it; `replace` takes the old address and then the new one
     #[arg(value_name = "HOST:PORT")]
     addrs: Vec<Addr>,
-    /// Make the change even if some nodes run dchan 0.2 or earlier, which find the cluster only through their own
-    /// --peers
-    #[arg(long, requires = "change")]
-    force: bool,
+    /// Has no effect, because no check of a change can be skipped.
+    #[arg(long = "force", hide = true, requires = "change")]
+    _force: bool,
     /// Allow a new founder that has no data directory, and so loses its vote at each restart
     #[arg(long, requires = "change")]
     without_data_dir: bool,
@@ -76,9 +75,6 @@ impl FoundersArgs {
 
         if self.without_data_dir {
             change = change.without_data_dir();
-        }
-        if self.force {
-            change = change.force();
         }
 
         Ok(Some(change))

@@ -29,7 +29,7 @@ macro_rules! with_exit_codes {
 pub(super) const ALL: &str = "\
 Run durable jobs on one machine, with each line in its own terminal:
   dchan node
-  seq 10 | dchan push numbers --replicated
+  seq 10 | dchan push numbers
   dchan work numbers -- echo got {}
   dchan top
 
@@ -132,30 +132,29 @@ Examples:
 pub(super) const PUSH: &str = with_exit_codes!(
     "\
 Examples:
-  ls *.png | dchan push pictures --replicated
+  ls *.png | dchan push pictures
   dchan work pictures -- convert {} -resize 50% small/{}
-  jq '.orders[]' export.json | dchan push orders --replicated --json
-  dchan push pictures --replicated --text < saved-on-windows.txt
-  echo 17 | dchan push invoices --replicated --after 2h --unique 'invoice 17'
-  echo 17 | dchan push invoices --replicated --id \"$uuid\" --remember 1d
-  echo v7.mp4 | dchan push videos --replicated --group \"$tenant\" --priority high --expires-after 1h
-  echo 17 | dchan push index --replicated --unique 'page 17' --replace --after 10s
-  echo 17 | dchan push index --replicated --unique 'page 17' --until-begun
-  dchan push rows --replicated --wait-for-room < rows.txt
+  jq '.orders[]' export.json | dchan push orders --json
+  dchan push pictures --text < saved-on-windows.txt
+  echo 17 | dchan push invoices --after 2h --unique 'invoice 17'
+  echo 17 | dchan push invoices --id \"$uuid\" --remember 1d
+  echo v7.mp4 | dchan push videos --group \"$tenant\" --priority high --expires-after 1h
+  echo 17 | dchan push index --unique 'page 17' --replace --after 10s
+  echo 17 | dchan push index --unique 'page 17' --until-begun
+  dchan push rows --wait-for-room < rows.txt
   dchan push rows --ids \"$uuid\" --remember 1w --batch \"$uuid\" < rows.txt
   dchan push pictures --import < pictures.jsonl
 
-Use --replicated unless you have a reason not to. It gives the cluster one queue, which loses nothing when one of three
-founders is lost. With --local, the jobs go into a local queue, on the disk of one node. That is better only if the jobs
-are too many or too large to store on every founder. Either way, this command needs a majority of the founders to start.
+The founders store the queue in their data directories, and a majority of them must be running. With three founders, the
+loss of one of them loses no job.
 
 If a push fails, stderr lists the input lines that were not enqueued, and the lines whose outcome is unknown.
 
 ",
     1: "some jobs were not enqueued",
-    3: "the queue could not be opened",
-    4: "the queue could not store a job, or a local one has not confirmed it",
-    higher: [7: "a replicated queue has not confirmed some jobs and may have them, or the --timeout has passed"]
+    3: "the queue could not be opened, as when a founder has no data directory",
+    4: "the queue could not store a job",
+    higher: [7: "the queue has not confirmed some jobs and may have them, or the --timeout has passed"]
 );
 
 pub(super) const PUBLISH: &str = with_exit_codes!(
@@ -238,27 +237,16 @@ Examples:
   dchan jobs stock --subscribe 'order.*'
   dchan jobs pictures --export > pictures.jsonl
   dchan jobs pictures --export --from queues.backup --contains 4711
-  dchan jobs pictures --replicate
-      moves the jobs from the disks of single nodes into one replicated queue
   dchan jobs pcitures --delete
       deletes a queue that was created by a typo, with its jobs: let a worker finish those first
-  dchan jobs --forget 10.0.0.4:7001
-      stops reporting the jobs of a node that will not return
 
-The options that select the jobs of a replicated queue apply to a list, --export, --retry, --run-now, --discard and
---cancel. All that are given must hold. A change leaves out the jobs that are pushed after it has begun, and is safe to
-repeat. If no job matches, the command names one that nearly does.
-
-A replicated queue is listed once. Any other row is the local queue of one node, whose jobs are lost with its disk:
-see `dchan help push` for when that is the better choice.
-
-If a node does not respond or rejects the request, or if the replicated queues have no leader, the command says so on
-stderr and exits with code 4. The output then lacks those queues. If NAME is a replicated queue, a node that does not
-respond only causes a warning.
+The options that select jobs apply to a list, --export, --retry, --run-now, --discard and --cancel. All that are given
+must hold. A change leaves out the jobs that are pushed after it has begun, and is safe to repeat. If no job matches,
+the command names one that nearly does.
 
 ",
     1: "the queue or job does not exist, the request was refused, or the job of --wait did not succeed",
-    4: "a node or the queue is out of reach, or an export or a change is incomplete",
+    4: "the queues have no leader, a deletion was refused, or an export or a change is incomplete",
     higher: [7: "the --timeout has passed"]
 );
 
@@ -266,7 +254,7 @@ respond only causes a warning.
 pub(super) const WORK: &str = with_exit_codes!(
     "\
 Examples:
-  seq 10 | dchan push numbers --replicated
+  seq 10 | dchan push numbers
   dchan work numbers -- echo got {}
   dchan work numbers -- sh -c 'echo \"$1, attempt $DCHAN_ATTEMPT\"' sh {}
   dchan work pictures --at-once 4 --time-limit 5m -- convert {} -resize 50% small/{}
@@ -380,9 +368,8 @@ Examples:
 A change is refused, with exit code 1, unless a majority of the old and of the new founders answers. Exit code 7 means
 that the change may still happen. After a change, put the new list of founders into --peers on every node.
 
-If the cluster has replicated queues, a new founder needs a data directory, and the command waits until the queues have
-moved. Do not switch a removed founder off before it has exited with code 0, or `dchan founders` succeeds and no longer
-names it.
+If the cluster has queues, a new founder needs a data directory, and the command waits until the queues have moved. Do
+not switch a removed founder off before it has exited with code 0, or `dchan founders` succeeds and no longer names it.
 
 ",
     1: "the change was refused, or the cluster has no leader",

@@ -20,8 +20,7 @@ pub(crate) fn resolve(given: PathBuf) -> Result<PathBuf, &'static str> {
         return meant;
     }
 
-    // Earlier releases take a path literally, and so create directories such as `./~`. Such a directory may hold the identity
-    // of a node and its jobs, so it stays in use.
+    // A directory such as `./~` may hold the identity of a node and its jobs, so it stays in use.
     if let Ok(meant) = meant {
         let literal = Path::new(".").join(&given);
         let shown = literal.to_string_lossy().replace('\r', "\\r");

@@ -6,18 +6,16 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use clap::{ArgGroup, ValueEnum};
+use clap::ValueEnum;
 use dchan::{
-    Addr, JobId, JobState, Namespace, Priority, QueueChange,
+    JobId, JobState, Namespace, Priority, QueueChange,
     internal::{backoff, delay, duration, job_id, positive, rate, timestamp},
 };
 use dchan_jobs::internal::{MAX_TEXT_LEN, check_pattern};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    HttpArgs, InputArgs, NodeArgs,
-    addr::trimmed,
-    header,
+    HttpArgs, InputArgs, NodeArgs, header,
     limit::Limit,
     path::path,
     selection::{
@@ -27,119 +25,98 @@ use super::{
 };
 
 #[derive(Debug, clap::Args)]
-#[command(group(ArgGroup::new("replicating").multiple(true)))]
 pub(crate) struct PushArgs {
     /// The name of the queue; the workers of the channel with this name get the jobs
     #[arg(value_name = "NAME", value_parser = Namespace::new)]
     pub(crate) queue: Namespace,
-    /// Use the one queue of this name that the founders replicate, and create it if necessary
-    ///
-    /// The jobs then survive the loss of a founder's disk, if there are three founders or more. Unique keys, settings
-    /// and pauses hold for the whole cluster. From then on, keepers move their jobs of this name into that queue.
-    #[arg(long, conflicts_with = "copies", group = "replicating")]
-    pub(crate) replicated: bool,
-    /// Use a local queue, whose jobs are on one disk and are lost with it
-    ///
-    /// That is the disk of a keeper, or --data. A keeper passes the jobs on if the name is replicated already. With
-    /// neither --local nor --replicated, the command does the same, and warns if the jobs go to a single disk.
-    #[arg(long)]
-    pub(crate) local: bool,
+    /// Has no effect, because every queue is replicated.
+    #[arg(long = "replicated", hide = true)]
+    _replicated: bool,
     /// Delay the jobs by this time, such as 0, 30s, 5m or 1h30m
     #[arg(long, value_name = "TIME", value_parser = delay)]
     pub(crate) after: Option<Duration>,
     /// Delay the jobs until this time in RFC 3339, such as 2027-01-31T12:00:00Z. A time in the past is now
-    #[arg(long, value_name = "TIME", value_parser = timestamp, requires = "replicating", conflicts_with_all = ["after", "import"])]
+    #[arg(long, value_name = "TIME", value_parser = timestamp, conflicts_with_all = ["after", "import"])]
     pub(crate) at: Option<SystemTime>,
 
     /// Deduplication key: skip the push while a job with this key is in the queue, even a failed one
     #[arg(long, value_name = "KEY", value_parser = unique_key)]
     pub(crate) unique: Option<String>,
     /// Replace the waiting or delayed job that has the --unique key. With --after, this debounces
-    #[arg(long, requires = "unique", requires = "replicating")]
+    #[arg(long, requires = "unique")]
     pub(crate) replace: bool,
     /// Skip the push only if the job with the --unique key has not begun, so that a run begins after every push
     ///
-    /// That job then keeps its place. One that may have begun, or can expire, is treated as by --replace. This needs
-    /// --replicated.
-    #[arg(long, requires = "unique", requires = "replicating", conflicts_with_all = ["replace", "import", "after_batch"])]
+    /// That job then keeps its place. One that may have begun, or can expire, is treated as by --replace.
+    #[arg(long, requires = "unique", conflicts_with_all = ["replace", "import", "after_batch"])]
     pub(crate) until_begun: bool,
     /// Wait while the queue is at its bound or the founders have no room, instead of failing
     ///
-    /// The jobs keep their order, and the input is read only a little further. Ctrl-C and --timeout end the wait. This needs
-    /// --replicated.
-    #[arg(long, requires = "replicating")]
+    /// The jobs keep their order, and the input is read only a little further. Ctrl-C and --timeout end the wait.
+    #[arg(long)]
     pub(crate) wait_for_room: bool,
     /// No job begins while one of a higher priority could [default: normal]
-    #[arg(long, value_enum, value_name = "PRIORITY", requires = "replicating")]
+    #[arg(long, value_enum, value_name = "PRIORITY")]
     pub(crate) priority: Option<PriorityArg>,
     /// Put the jobs into a group, such as a tenant. Within a priority, the groups take turns
-    #[arg(long, value_name = "GROUP", value_parser = short_name, requires = "replicating")]
+    #[arg(long, value_name = "GROUP", value_parser = short_name)]
     pub(crate) group: Option<String>,
     /// Remove each job that is still waiting or delayed at this time after its push
-    #[arg(long, value_name = "TIME", value_parser = duration, requires = "replicating")]
+    #[arg(long, value_name = "TIME", value_parser = duration)]
     pub(crate) expires_after: Option<Duration>,
     /// The id of the job, as 32 hexadecimal digits or a uuid: skip the push while a job with this id is in the queue
     #[arg(long, value_name = "ID", value_parser = job_id, group = "identified")]
     pub(crate) id: Option<JobId>,
-    /// Derive the id of each job from this ID and its position in the input; implies --replicated
+    /// Derive the id of each job from this ID and its position in the input
     ///
     /// With --remember, the command is then safe to repeat. Repeat the whole input, never its rest, and give each input
     /// its own ID. The ids are those of `push_all(…).ids(ID)` in Rust.
-    #[arg(long, value_name = "ID", value_parser = job_id, groups = ["identified", "replicating"], conflicts_with = "copies")]
+    #[arg(long, value_name = "ID", value_parser = job_id, group = "identified")]
     pub(crate) ids: Option<JobId>,
-    /// Add the jobs to this batch, which begins with its first job; implies --replicated. See `dchan help batch`
-    #[arg(long, value_name = "ID", value_parser = job_id, group = "replicating", conflicts_with_all = ["copies", "import"])]
+    /// Add the jobs to this batch, which begins with its first job. See `dchan help batch`
+    #[arg(long, value_name = "ID", value_parser = job_id, conflicts_with = "import")]
     pub(crate) batch: Option<JobId>,
-    /// Close this batch, and add the one job of the input, which begins when the batch has ended; implies --replicated
+    /// Close this batch, and add the one job of the input, which begins when the batch has ended
     ///
     /// A batch has one such follow-up, so this is safe to repeat.
     #[arg(
         long,
         value_name = "ID",
         value_parser = job_id,
-        group = "replicating",
-        conflicts_with_all = ["copies", "import", "batch", "id", "ids", "remember", "unique", "replace"],
+        conflicts_with_all = ["import", "batch", "id", "ids", "remember", "unique", "replace"],
         conflicts_with_all = ["after", "at", "expires_after"]
     )]
     pub(crate) after_batch: Option<JobId>,
     /// Keep each id taken for this long after its job is over, which makes the push safe to repeat (an idempotency key)
     ///
-    /// This needs a replicated queue. With --import, it applies to the id of each job, and the default is 1h.
-    #[arg(long, value_name = "TIME", value_parser = delay, requires = "identified", requires = "replicating")]
+    /// With --import, it applies to the id of each job, and the default is 1h.
+    #[arg(long, value_name = "TIME", value_parser = delay, requires = "identified")]
     pub(crate) remember: Option<Duration>,
-    /// The maximum number of attempts per job; at most 15 without --replicated [default: 15, or the value last set]
+    /// The maximum number of attempts per job [default: 15, or the value last set]
     ///
-    /// This is a setting of the whole queue, so it also applies to the jobs that are already there. Without --replicated,
-    /// pass it with every push, because a keeper learns it only from a push that reaches it.
+    /// This is a setting of the whole queue, so it also applies to the jobs that are already there.
     #[arg(long, value_name = "N", value_parser = positive)]
     pub(crate) attempts: Option<u32>,
 
     /// The maximum number of attempts for only these jobs, in place of the queue's
-    #[arg(long, value_name = "N", value_parser = positive, requires = "replicating", conflicts_with = "import")]
+    #[arg(long, value_name = "N", value_parser = positive, conflicts_with = "import")]
     pub(crate) job_attempts: Option<u32>,
 
     /// The backoff for only these jobs: its first and its longest delay, such as 1m..1d
-    #[arg(long, value_name = "TIME..TIME", value_parser = backoff, requires = "replicating", conflicts_with = "import")]
+    #[arg(long, value_name = "TIME..TIME", value_parser = backoff, conflicts_with = "import")]
     pub(crate) retry_after: Option<RangeInclusive<Duration>>,
-    /// Deprecated, use --replicated. Store a copy of each job on N other keepers, for failover if the first keeper is
-    /// lost [default: 0, or the value last set on the keeper]
-    ///
-    /// Pass it with every push, because a keeper learns it only from a push that reaches it. The keeper retains the
-    /// value even if that push fails for lack of other keepers; `--copies 0` resets it.
-    #[arg(long, value_name = "N")]
-    pub(crate) copies: Option<usize>,
     /// Add a header to each job; may be repeated
     #[arg(long = "header", value_name = "KEY=VALUE", value_parser = header)]
     pub(crate) headers: Vec<(String, String)>,
     #[command(flatten)]
     pub(crate) input: InputArgs,
-    /// Read the output of `dchan jobs NAME --export` from stdin, and add its jobs with their states to the replicated queue
+    /// Read the output of `dchan jobs NAME --export` from stdin, and add its jobs with their states to the queue
     ///
     /// A repeated import skips the jobs that are still in the queue, and those that have ended within --remember.
     #[arg(
         long,
-        groups = ["replicating", "identified"],
-        conflicts_with_all = ["after", "unique", "id", "copies", "headers", "json", "text", "null", "files"],
+        group = "identified",
+        conflicts_with_all = ["after", "unique", "id", "headers", "json", "text", "null", "files"],
         conflicts_with_all = ["replace", "priority", "group", "expires_after"]
     )]
     pub(crate) import: bool,
@@ -157,23 +134,12 @@ pub(crate) struct PushArgs {
     pub(crate) timeout: TimeoutArgs,
 }
 
-impl PushArgs {
-    /// Whether `--replicated` is given, or an option that implies it.
-    pub(crate) fn is_replicated(&self) -> bool {
-        self.replicated
-            || self.import
-            || self.ids.is_some()
-            || self.batch.is_some()
-            || self.after_batch.is_some()
-    }
-}
-
 #[derive(Debug, clap::Args)]
 pub(crate) struct JobsArgs {
     /// The queue whose jobs to list; without it, all queues are listed with their job counts and subscriptions
     #[arg(value_name = "NAME", value_parser = Namespace::new)]
     pub(crate) queue: Option<Namespace>,
-    /// Show this job of a replicated queue, with its content, headers, attempts and last error. The first digits will do
+    /// Show this job, with its content, headers, attempts and last error. The first digits will do
     #[arg(value_name = "ID", value_parser = GivenId::parse, conflicts_with_all = ["change", "state", "group", "count", "LimitArgs"])]
     pub(crate) job: Option<GivenId>,
     /// Select the jobs in this state
@@ -191,7 +157,7 @@ pub(crate) struct JobsArgs {
     /// Retry a failed or delayed job now and reset its attempt count; JOB is a job id, or `failed` for all failed jobs
     #[arg(long, value_name = "JOB", value_parser = WhichJobs::parse, requires = "queue", group = "change", help_heading = CHANGE)]
     pub(crate) retry: Option<WhichJobs>,
-    /// End the delay of a job of a replicated queue, or of `all` that are selected. They keep their attempt counts
+    /// End the delay of a job, or of `all` that are selected. They keep their attempt counts
     ///
     /// With --reason, this is only for the jobs that are --retrying, because a job that has snoozed since keeps its reason.
     #[arg(long, value_name = "JOB", value_parser = AllOrOne::parse, requires = "queue", group = "change", help_heading = CHANGE)]
@@ -199,17 +165,16 @@ pub(crate) struct JobsArgs {
     /// Delete jobs permanently; JOB is a job id, `failed`, `waiting`, `delayed` or `all`. Running jobs are not affected
     #[arg(long, value_name = "JOB", value_parser = Discarded::parse, requires = "queue", group = "change", help_heading = CHANGE)]
     pub(crate) discard: Option<Discarded>,
-    /// Cancel a job of a replicated queue, or `all` that are selected. A running one is stopped by its worker, and is not retried
+    /// Cancel a job, or `all` that are selected. A running one is stopped by its worker, and is not retried
     #[arg(long, value_name = "ID", value_parser = AllOrOne::parse, requires = "queue", group = "change", help_heading = CHANGE)]
     pub(crate) cancel: Option<AllOrOne>,
 
-    /// Wait for the end of a job of a replicated queue. The exit code is 0 only if it is done, and 4 if the
-    /// queue has had no leader for 10 s
+    /// Wait for the end of a job. The exit code is 0 only if it is done, and 4 if the queue has had no leader for 10 s
     #[arg(long, value_name = "ID", value_parser = job_id, requires = "queue", group = "change")]
     pub(crate) wait: Option<JobId>,
     #[command(flatten)]
     pub(crate) limits: LimitArgs,
-    /// Give the queue a job for each event whose topic matches, and create it as a replicated queue if necessary
+    /// Give the queue a job for each event whose topic matches, and create it if necessary
     ///
     /// In a PATTERN, `*` stands for one part between dots, and a final `>` for one or more. Quote it for the shell.
     #[arg(long, value_name = "PATTERN", value_parser = pattern, requires = "queue", group = "change", conflicts_with_all = ["group", "state", "count"], help_heading = QUEUE)]
@@ -230,24 +195,19 @@ pub(crate) struct JobsArgs {
     /// Resume a paused queue
     #[arg(long, requires = "queue", group = "change", help_heading = QUEUE)]
     pub(crate) resume: bool,
-    /// Make NAME a replicated queue, and move the jobs that single nodes have under this name into it
-    ///
-    /// This waits for their running jobs to end. From then on, keepers pass pushes on to the replicated queue. It is safe
-    /// to repeat.
-    #[arg(long, requires = "queue", group = "change", help_heading = QUEUE)]
+    /// Creates the queue, unless it exists.
+    #[arg(long, hide = true, requires = "queue", group = "change")]
     pub(crate) replicate: bool,
     /// Write the jobs with their states to stdout as JSON lines, for `dchan push NAME --import`. The jobs stay in the queue
     #[arg(long, requires = "queue", conflicts_with = "count", group = "change", help_heading = EXPORT)]
     pub(crate) export: bool,
-    /// Export a replicated queue from files instead of the cluster: from a backup, from the data directory of a stopped
-    /// founder, or from a copy that was set aside in its subdirectory `replicated`. Without NAME and --export, list the
-    /// queues there
+    /// Export from files instead of the cluster. Without NAME and --export, list the queues there
+    ///
+    /// PATH is a backup, the data directory of a stopped founder, or a copy that was set aside in its subdirectory
+    /// `replicated`. It may also be a data directory with local queues of dchan 0.8 or earlier, or the directory of one
+    /// such queue or of its copy. Their jobs that have moved into the cluster are left out.
     #[arg(long, value_name = "PATH", value_parser = path(), help_heading = EXPORT)]
     pub(crate) from: Option<PathBuf>,
-    /// Stop reporting the jobs that are out of reach on the absent node with this address; NAME limits this to one
-    /// queue. No job is deleted
-    #[arg(long, value_name = "ADDR", value_parser = trimmed, group = "change", help_heading = QUEUE)]
-    pub(crate) forget: Option<Addr>,
     /// Print a list, a job or a dry run as machine-readable JSON
     #[arg(long, conflicts_with_all = WITHOUT_SELECTION)]
     pub(crate) json: bool,
@@ -271,11 +231,11 @@ impl JobsArgs {
     }
 }
 
-/// The limits of a replicated queue. Those that are not given stay as they are.
+/// The limits of a queue. Those that are not given stay as they are.
 #[derive(Debug, clap::Args)]
 #[group(multiple = true, requires = "queue", conflicts_with_all = ["change", "json", "state", "count"])]
 pub(crate) struct LimitArgs {
-    /// Let at most N jobs of a replicated queue run at a time, in the whole cluster
+    /// Let at most N jobs of the queue run at a time, in the whole cluster
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..), help_heading = QUEUE)]
     pub(crate) at_once: Option<u32>,
     /// Let at most N jobs of each group run at a time. A limit of 1 also keeps the order of each group

@@ -18,7 +18,7 @@ const NOT_WITH_RETAIN: [&str; 8] =
 #[derive(Debug, clap::Args)]
 #[command(group(ArgGroup::new("timing").requires("name")), group(ArgGroup::new("change")))]
 pub(crate) struct ScheduleArgs {
-    /// The replicated queue that gets the jobs; without it, the schedules of all queues are listed
+    /// The queue that gets the jobs; without it, the schedules of all queues are listed
     #[arg(value_name = "QUEUE", value_parser = Namespace::new)]
     pub(crate) queue: Option<Namespace>,
     /// The schedule to declare or change

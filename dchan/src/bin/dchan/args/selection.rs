@@ -20,10 +20,10 @@ pub(super) const QUEUE: &str = "Changing the queue";
 pub(super) const EXPORT: &str = "Exporting jobs";
 
 /// The options that are for a whole queue, or wait for one job.
-pub(super) const WITHOUT_SELECTION: [&str; 8] =
-    ["wait", "subscribe", "unsubscribe", "delete", "pause", "resume", "replicate", "forget"];
+pub(super) const WITHOUT_SELECTION: [&str; 7] =
+    ["wait", "subscribe", "unsubscribe", "delete", "pause", "resume", "replicate"];
 
-/// The options for which the leader of the replicated queues always has to scan the jobs.
+/// The options for which the leader of the queues always has to scan the jobs.
 #[derive(Debug, Default, PartialEq, clap::Args)]
 #[group(multiple = true, requires = "queue", conflicts_with_all = WITHOUT_SELECTION, conflicts_with_all = ["job", "LimitArgs"])]
 pub(crate) struct ScanArgs {
@@ -93,7 +93,7 @@ impl JobsArgs {
         let conditions = [
             self.state.map(|state| Condition::State(state.into())),
             self.group.clone().map(Condition::Group),
-            self.scan.reason.clone().map(Condition::reason),
+            self.scan.reason.clone().map(Condition::Reason),
             self.scan.contains.clone().map(Condition::Contains),
             self.scan.batch.map(Condition::Batch),
             self.scan.older_than.map(Condition::OlderThan),
@@ -104,7 +104,8 @@ impl JobsArgs {
         conditions.into_iter().flatten().collect()
     }
 
-    /// Returns `false` if the command can do with the requests that local queues and older leaders know too.
+    /// Returns `false` if the options select no more than a state or a group. The leader has requests for those that work
+    /// even while it seeks the workers of running jobs.
     pub(crate) fn needs_scan(&self) -> bool {
         if self.scan != ScanArgs::default() {
             return true;

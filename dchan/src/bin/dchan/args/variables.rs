@@ -9,7 +9,7 @@ use clap::{
 };
 use dchan::core::internal::secrets;
 
-use super::{Args, combinations, path::unwrapped, unset};
+use super::{Args, combinations, path::unwrapped, removed, unset};
 use crate::node::HTTP_TOKEN;
 
 impl Args {
@@ -23,6 +23,7 @@ impl Args {
         match Self::try_read(&mut command, &given) {
             Ok(args) => args,
             Err(error) => {
+                let error = removed::explain(error, &given);
                 let error = name_variable(error, &command, &given);
                 hide_secrets(error).exit()
             }

@@ -14,9 +14,9 @@ use tracing::warn;
 
 use super::{count_jobs, near_miss};
 use crate::{
+    errors::{client_failure, queue_failure},
     escape::Quoted,
     exit::{Exit, Failure},
-    job_control::{client_failure, queue_failure},
     log::TARGET,
     output::write_to_stdout,
     plural,
@@ -83,13 +83,12 @@ async fn explain_omissions(
     }
 }
 
-/// Like [`run`], but cancels a whole group in one step, because its later jobs would begin between two pages. `scan` goes
+/// Like [`run`], but cancels a whole group in one step, because its later jobs would begin between two pages. A scan goes
 /// through the group beforehand, to find its follow-ups.
 pub(super) async fn cancel_group(
     client: &Client,
     queue: &Namespace,
     group: &str,
-    scan: Option<Scan<'_>>,
     stop: &Stop,
 ) -> Result<(), Failure> {
     let mut tally = Tally {
@@ -100,14 +99,12 @@ pub(super) async fn cancel_group(
         ended: Err(EarlyEnd::Stopped),
     };
 
-    let can_scan = scan.is_some();
-    if let Some(scan) = scan {
-        tokio::select! {
-            biased;
-            () = stop.requested() => return tally.report(client, stop).await,
-            found = find_follow_ups(scan) => {
-                tally.follow_ups = found.map_err(|error| queue_failure(error.into()))?;
-            }
+    let selection = Selection::new(queue.clone()).and(Condition::Group(group.into()));
+    tokio::select! {
+        biased;
+        () = stop.requested() => return tally.report(client, stop).await,
+        found = find_follow_ups(Scan::new(client, selection.clone())) => {
+            tally.follow_ups = found.map_err(|error| queue_failure(error.into()))?;
         }
     }
 
@@ -115,8 +112,7 @@ pub(super) async fn cancel_group(
         Some(Ok(jobs)) => {
             tally.changed = jobs;
             tally.ended = Ok(());
-            if jobs == 0 && can_scan {
-                let selection = Selection::new(queue.clone()).and(Condition::Group(group.into()));
+            if jobs == 0 {
                 near_miss::report(client, &selection, stop).await;
             }
         }
@@ -129,16 +125,12 @@ pub(super) async fn cancel_group(
     tally.report(client, stop).await
 }
 
-/// Returns the follow-ups in other queues that wait for jobs of this one. A leader without selections tells of none.
+/// Returns the follow-ups in other queues that wait for jobs of this one.
 pub(super) async fn follow_ups_of_queue(
     client: &Client,
     queue: &Namespace,
 ) -> Result<Vec<WaitingFollowUp>, ClientError> {
     let scan = Scan::new(client, Selection::new(queue.clone()));
-    if !scan.is_supported().await? {
-        return Ok(Vec::new());
-    }
-
     let mut follow_ups = find_follow_ups(scan).await?;
     follow_ups.retain(|job| job.queue != *queue);
     Ok(follow_ups)

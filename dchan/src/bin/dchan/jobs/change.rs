@@ -1,136 +1,146 @@
-//! Makes the changes that queues of any kind and release know, and deletes queues.
+//! Changes the jobs or the settings of a queue, and creates or deletes one. Each function returns the text to print.
 
-use anyhow::anyhow;
-use dchan::{Namespace, QueueChange, QueueError, internal};
-use dchan_jobs::internal::WaitingFollowUp;
+use dchan::{Namespace, Node, OpenQueueError, QueueChange, QueueError, QueueStatus, internal};
+use dchan_jobs::internal::{Change, Condition, Selection};
 use tracing::warn;
 
-use super::{action, count_jobs, errors::Errors, queues::Queues};
+use super::{STOPPED_EARLY, action, count_jobs, no_such_queue, status_of};
 use crate::{
+    args::{JobsArgs, LimitArgs},
+    errors::{change_failure, queue_failure, refusal},
+    escape::Escaped,
     exit::{Exit, Failure},
     log::TARGET,
     plural,
-    schedule::change_failure,
+    stop::Stop,
 };
 
-/// Changes all queues that have one name.
-pub(super) struct Changer<'a> {
-    pub(super) queues: &'a Queues<'a>,
-    pub(super) errors: &'a mut Errors,
+/// Changes the jobs of a selection. It obeys `stop` by itself.
+pub(super) async fn many(
+    node: &Node,
+    args: &JobsArgs,
+    selection: Selection,
+    change: Change,
+    stop: &Stop,
+) -> Result<String, Failure> {
+    let finding = status_of(node, &selection.queue);
+    let queue = stop.interrupt(finding, "stopped before it has changed a job").await??;
+    let client = internal::queue_client(node);
+
+    if !args.needs_scan() {
+        if change == Change::Cancel
+            && let Some(group) = &args.group
+        {
+            action::cancel_group(client, &queue.name, group, stop).await?;
+            return Ok(String::new());
+        }
+
+        // A scan would wait for the jobs that a new leader seeks, whereas a plain discard spares them and goes on.
+        let affected = selection.clone().and(Condition::Allows(change));
+        if queue.sought > 0
+            && affected.needs_running_jobs_known()
+            && let Some(discard) = args.queue_change()
+        {
+            return stop.interrupt(apply(node, &queue, discard), STOPPED_EARLY).await?;
+        }
+    }
+
+    action::run(client, selection, change, stop).await?;
+    Ok(String::new())
 }
 
-impl Changer<'_> {
-    /// Makes a change, and says what it has done.
-    pub(super) async fn change(
-        &mut self,
-        name: &Namespace,
-        change: &QueueChange,
-    ) -> Result<String, Failure> {
-        let running: u64 =
-            self.queues.found.iter().map(|queue| queue.status.jobs.running as u64).sum();
-        if matches!(change, QueueChange::DiscardAll(None)) && running > 0 {
-            warn!(target: TARGET, "the discard spares {}", plural::count(running, "running job"));
-        }
-
-        // Without a replicated queue, even nodes on which the search found nothing get the change. With one, it goes
-        // only to the queues that were found, so that absent nodes cannot make it fail.
-        if !self.queues.includes_replicated() {
-            let changed = self.change_everywhere(name, change).await;
-            return self.describe_change(change, changed);
-        }
-
-        match self.change_found(change).await? {
-            Some(changed) => self.describe_change(change, changed),
-            // The recorded errors say why no queue has confirmed the change.
-            None => Ok(String::new()),
-        }
+/// Makes a change that needs no scan. Fails if it is for one job, and does not find it.
+pub(super) async fn apply(
+    node: &Node,
+    queue: &QueueStatus,
+    change: QueueChange,
+) -> Result<String, Failure> {
+    let running = queue.jobs.running as u64;
+    if matches!(change, QueueChange::DiscardAll(None)) && running > 0 {
+        warn!(target: TARGET, "the discard spares {}", plural::count(running, "running job"));
     }
 
-    /// Changes a queue on all nodes that may have it, and returns the number of jobs that have changed.
-    async fn change_everywhere(&mut self, name: &Namespace, change: &QueueChange) -> usize {
-        let mut changed = 0;
-        for (id, answer) in self.queues.node.change_queue(name, change.clone()).await {
-            // Only the node's answer to the change counts, so its error from the search is dropped.
-            self.errors.clear_error(id);
-            if let Some(jobs) = self.errors.record_local(id, answer) {
-                changed += jobs;
-            }
+    let answer = internal::queue_client(node).change(&queue.name, change.clone()).await;
+    let changed = match answer.map_err(QueueError::from) {
+        Ok(Some(changed)) => changed,
+        Ok(None) => return Err(no_such_queue(&queue.name)),
+        // A queue that is being restored refuses a change before it has made any part of it.
+        Err(error) if queue.restore.is_some() => return Err(change_failure(error)),
+        Err(error) => return Err(queue_failure(error)),
+    };
+
+    match change {
+        QueueChange::Retry(Some(_)) if changed == 0 => {
+            Err(refusal("no such job, or the job is running or waits for a batch"))
         }
-        changed
-    }
-
-    /// Changes the queues that were found, and returns the number of jobs that have changed, or `None` if no queue has
-    /// confirmed the change. Fails if a queue that is being restored refuses the change before another has made it.
-    async fn change_found(&mut self, change: &QueueChange) -> Result<Option<usize>, Failure> {
-        let mut changed = None;
-        for queue in &self.queues.found {
-            let answer =
-                queue.store(self.queues.node).change(&queue.status.name, change.clone()).await;
-            if let Err(refusal @ QueueError::Refused(_)) = &answer
-                && queue.status.restore.is_some()
-                && changed.is_none()
-            {
-                return Err(change_failure(refusal.clone()));
-            }
-
-            if let Some(jobs) = queue.record(answer, self.errors) {
-                changed = Some(changed.unwrap_or(0) + jobs);
-            }
+        QueueChange::Discard(Some(_)) if changed == 0 => {
+            Err(refusal("no such job, or the job is running"))
         }
-        Ok(changed)
+        QueueChange::Retry(_) => Ok(format!("{} requeued\n", count_jobs(changed))),
+        QueueChange::Pause => Ok("paused\n".into()),
+        QueueChange::Resume => Ok("resumed\n".into()),
+        _ => Ok(format!("{} discarded\n", count_jobs(changed))),
     }
+}
 
-    /// Says what a change of `changed` jobs has done. Fails if the change was for one job, and did not find it.
-    fn describe_change(&self, change: &QueueChange, changed: usize) -> Result<String, Failure> {
-        let done = match change {
-            QueueChange::Retry(Some(_)) if changed == 0 => {
-                let error = anyhow!("no such job, or the job is running or waits for a batch");
-                return Err(Failure::new(Exit::Incomplete, error));
-            }
-            QueueChange::Discard(Some(_)) if changed == 0 => {
-                let error = anyhow!("no such job, or the job is running");
-                return Err(Failure::new(Exit::Incomplete, error));
-            }
-            QueueChange::Retry(_) => format!("{} requeued", count_jobs(changed)),
-            QueueChange::Pause => "paused".into(),
-            QueueChange::Resume => "resumed".into(),
-            _ => format!("{} discarded", count_jobs(changed)),
-        };
-        Ok(self.errors.summary(&done))
+/// Sets the given limits, and describes all that the queue has afterwards.
+pub(super) async fn set_limits(
+    node: &Node,
+    queue: &Namespace,
+    limits: &LimitArgs,
+) -> Result<String, Failure> {
+    // Limits are settings that a queue gets when it is opened. No job is pushed, so the type of the jobs does not matter.
+    let mut opening = node.jobs::<()>(queue.as_str());
+    if limits.clear_limits {
+        opening = opening.clear_limits();
     }
-
-    /// Deletes the queues that were found, and says what was done. The text is empty if no queue has confirmed.
-    pub(super) async fn delete(&mut self, name: &Namespace) -> String {
-        let follow_ups = self.find_follow_ups(name).await;
-
-        let mut discarded = 0;
-        let mut is_any_deleted = false;
-        for queue in &self.queues.found {
-            let answer = queue.store(self.queues.node).delete(name).await;
-            if let Some(jobs) = queue.record(answer, self.errors) {
-                discarded += jobs;
-                is_any_deleted = true;
-            }
-        }
-
-        if !is_any_deleted {
-            return String::new();
-        }
-        action::warn_of_follow_ups(&follow_ups);
-        self.errors
-            .summary(&format!("queue deleted, {} discarded", count_jobs(discarded)))
+    if let Some(jobs) = limits.at_once {
+        opening = opening.at_once(jobs);
     }
-
-    /// Returns the follow-ups that the deletion of a queue may release. A failed search does not prevent the deletion.
-    async fn find_follow_ups(&self, name: &Namespace) -> Vec<WaitingFollowUp> {
-        if !self.queues.includes_replicated() {
-            return Vec::new();
-        }
-
-        let client = internal::queue_client(self.queues.node);
-        action::follow_ups_of_queue(client, name).await.unwrap_or_else(|error| {
-            warn!(target: TARGET, "it is unknown whether the deletion releases a follow-up: {error}");
-            Vec::new()
-        })
+    if let Some(jobs) = limits.at_once_per_group {
+        opening = opening.at_once_per_group(jobs);
     }
+    if let Some((jobs, period)) = limits.rate {
+        opening = opening.rate(jobs, period);
+    }
+    if let Some((jobs, period)) = limits.rate_per_group {
+        opening = opening.rate_per_group(jobs, period);
+    }
+    if let Some(bound) = limits.at_most {
+        opening = opening.at_most(bound.0);
+    }
+    opening.await.map_err(|error| match error {
+        OpenQueueError::Limit(_) => Failure::new(Exit::Usage, error),
+        error => Failure::new(Exit::Broken, error),
+    })?;
+
+    let status = status_of(node, queue).await?;
+    if status.limits.is_empty() {
+        return Ok("no limits\n".into());
+    }
+    Ok(format!("limits: {}\n", Escaped(&status.limits)))
+}
+
+/// Creates a queue, unless it exists.
+pub(super) async fn create(node: &Node, queue: &Namespace) -> Result<String, Failure> {
+    // No job is pushed, so the type of the jobs does not matter.
+    match node.jobs::<()>(queue.as_str()).await {
+        Ok(_) => Ok("the queue exists\n".into()),
+        Err(error) => Err(Failure::new(Exit::Broken, error)),
+    }
+}
+
+/// Deletes a queue, and names the follow-ups that this may release.
+pub(super) async fn delete(node: &Node, queue: &Namespace) -> Result<String, Failure> {
+    let client = internal::queue_client(node);
+
+    // A failed search does not prevent the deletion.
+    let follow_ups = action::follow_ups_of_queue(client, queue).await.unwrap_or_else(|error| {
+        warn!(target: TARGET, "it is unknown whether the deletion releases a follow-up: {error}");
+        Vec::new()
+    });
+
+    let discarded = client.delete(queue).await.map_err(|error| queue_failure(error.into()))?;
+    action::warn_of_follow_ups(&follow_ups);
+    Ok(format!("queue deleted, {} discarded\n", count_jobs(discarded)))
 }

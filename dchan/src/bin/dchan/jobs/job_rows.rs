@@ -8,7 +8,7 @@ use dchan_core::NodeEntry;
 use dchan_jobs::internal::{JobView, WorkerSearch};
 use serde::Serialize;
 
-use super::{format_seconds, queues::FoundQueue, seconds_since};
+use super::{format_seconds, seconds_since};
 use crate::{
     escape::{Escaped, Excerpt, Quoted},
     table::Table,
@@ -28,8 +28,6 @@ pub(super) struct JobRow {
     #[serde(with = "dchan::hex_id")]
     id: JobId,
     queue: String,
-    node: String,
-    replicated: bool,
     state: JobState,
     attempts: u32,
     age: u64,
@@ -67,7 +65,7 @@ pub(super) struct JobRow {
 
 impl JobRow {
     pub(super) fn new(
-        queue: &FoundQueue,
+        queue: &Namespace,
         job: QueueJob,
         text: Option<String>,
         view: Option<&JobView>,
@@ -79,9 +77,7 @@ impl JobRow {
 
         Self {
             id: job.id,
-            queue: queue.status.name.as_str().into(),
-            node: queue.node.to_string(),
-            replicated: queue.status.is_replicated,
+            queue: queue.as_str().into(),
             state: job.state,
             attempts: job.attempts,
             age: seconds_since(job.pushed_at),

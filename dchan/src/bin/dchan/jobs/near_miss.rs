@@ -6,7 +6,7 @@ use tracing::info;
 use crate::{log::TARGET, stop::Stop};
 
 /// Names a job that nearly matches, if there is one. The command has its result already, so `stop` only ends this search.
-pub(super) async fn report(client: &Client, selection: &Selection, stop: &Stop) {
+pub(crate) async fn report(client: &Client, selection: &Selection, stop: &Stop) {
     let found = tokio::select! {
         biased;
         () = stop.requested() => return,

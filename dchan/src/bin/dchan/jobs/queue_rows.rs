@@ -1,15 +1,13 @@
 //! Shows queues with their job counts and subscriptions.
 
-use dchan::{JobCounts, Node, QueueError, StrandedJobs};
+use dchan::{JobCounts, Node, NodeId, QueueError, QueueStatus, internal};
 use futures::{StreamExt, stream};
 use serde::Serialize;
 
-use super::{
-    errors::Errors,
-    queues::{FoundQueue, Queues},
-};
 use crate::{
+    errors::queue_failure,
     escape::{Escaped, to_json},
+    exit::Failure,
     subscriptions::{self, SubscriptionRow},
     table::table,
 };
@@ -21,25 +19,20 @@ const MAX_QUERIES: usize = 16;
 #[derive(Serialize)]
 struct QueueRow {
     queue: String,
+    /// The id and the address of the founder that leads the queues. Only JSON has them.
     node: String,
     addr: String,
     paused: bool,
     /// The queue has only a part of its backup so far.
     restoring: bool,
-    /// The node has left the cluster, and the counts are its last ones.
-    out_of_reach: bool,
-    /// The founders replicate the queue, and the node is its leader.
-    replicated: bool,
     /// The limits in words, such as `4 at once`.
     #[serde(skip_serializing_if = "String::is_empty")]
     limits: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     at_most: Option<u64>,
-    /// What a replicated queue takes on each founder, in bytes.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    memory: Option<u64>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    disk: Option<u64>,
+    /// What the queue takes on each founder, in bytes.
+    memory: u64,
+    disk: u64,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     subscriptions: Vec<SubscriptionRow>,
     /// How many of the running jobs a new leader has not found at a worker yet.
@@ -49,37 +42,36 @@ struct QueueRow {
     jobs: JobCounts,
 }
 
-/// Lists the queues that were found and those that are stranded, with their job counts and subscriptions.
-pub(super) async fn show(queues: &Queues<'_>, as_json: bool, errors: &mut Errors) -> String {
-    let mut rows: Vec<_> = queues.found.iter().map(QueueRow::from).collect();
-    let listed = add_subscriptions(queues.node, &queues.found, &mut rows).await;
-    errors.record_replicated(listed);
-
-    rows.extend(queues.stranded.iter().map(QueueRow::from));
-    rows.sort_by(|a, b| (&a.queue, &a.addr).cmp(&(&b.queue, &b.addr)));
+/// Lists queues with their job counts and subscriptions.
+pub(super) async fn show(
+    node: &Node,
+    queues: &[QueueStatus],
+    as_json: bool,
+) -> Result<String, Failure> {
+    let mut rows: Vec<_> = queues.iter().map(QueueRow::from).collect();
+    add_subscriptions(node, queues, &mut rows).await.map_err(queue_failure)?;
+    rows.sort_by(|a, b| a.queue.cmp(&b.queue));
 
     if as_json {
-        to_json(&rows)
-    } else if !rows.is_empty() {
-        queues_table(&rows) + &subscriptions_table(&rows)
-    } else if errors.is_complete() {
-        "No node has a queue.\n".into()
-    } else {
-        // A node that has not answered may have a queue.
-        String::new()
+        add_leader(node, &mut rows).await.map_err(queue_failure)?;
+        return Ok(to_json(&rows));
     }
+    if rows.is_empty() {
+        return Ok("There is no queue.\n".into());
+    }
+    Ok(queues_table(&rows) + &subscriptions_table(&rows))
 }
 
-/// Fills in the subscriptions of the queues that have any. `rows` has a row for each of `found`, in the same order.
+/// Fills in the subscriptions of the queues that have any. `rows` has a row for each of `queues`, in the same order.
 async fn add_subscriptions(
     node: &Node,
-    found: &[FoundQueue],
+    queues: &[QueueStatus],
     rows: &mut [QueueRow],
 ) -> Result<(), QueueError> {
     let mut asking = Vec::new();
-    for (queue, row) in found.iter().zip(rows) {
-        if queue.status.subscriptions > 0 {
-            asking.push(async move { (row, subscriptions::list(node, &queue.status.name).await) });
+    for (queue, row) in queues.iter().zip(rows) {
+        if queue.subscriptions > 0 {
+            asking.push(async move { (row, subscriptions::list(node, &queue.name).await) });
         }
     }
 
@@ -90,61 +82,52 @@ async fn add_subscriptions(
     Ok(())
 }
 
-impl From<&FoundQueue> for QueueRow {
-    fn from(found: &FoundQueue) -> Self {
-        Self {
-            queue: found.status.name.as_str().into(),
-            node: found.node.to_string(),
-            addr: found.addr.clone(),
-            paused: found.status.is_paused,
-            restoring: found.status.restore.is_some_and(|restore| !restore.is_whole),
-            out_of_reach: false,
-            replicated: found.status.is_replicated,
-            limits: found.status.limits.clone(),
-            at_most: found.status.at_most,
-            memory: found.status.is_replicated.then_some(found.status.memory),
-            disk: found.status.is_replicated.then_some(found.status.disk),
-            subscriptions: Vec::new(),
-            sought: Some(found.status.sought).filter(|jobs| *jobs > 0),
-            jobs: found.status.jobs,
-        }
+/// Fills in the leader of the queues.
+async fn add_leader(node: &Node, rows: &mut [QueueRow]) -> Result<(), QueueError> {
+    let Some((leader, _replicas)) = internal::replicas(node).await? else {
+        return Ok(());
+    };
+
+    let addr = addr_of(node, leader);
+    for row in rows {
+        row.node = leader.to_string();
+        row.addr.clone_from(&addr);
+    }
+    Ok(())
+}
+
+/// Returns the address of a node, or its id if it is not in the view.
+fn addr_of(node: &Node, id: NodeId) -> String {
+    match node.view().borrow().nodes.get(&id) {
+        Some(entry) => entry.addr.to_string(),
+        None => id.to_string(),
     }
 }
 
-impl From<&StrandedJobs> for QueueRow {
-    fn from(stranded: &StrandedJobs) -> Self {
+impl From<&QueueStatus> for QueueRow {
+    fn from(queue: &QueueStatus) -> Self {
         Self {
-            queue: stranded.queue.as_str().into(),
-            node: stranded.node.to_string(),
-            addr: stranded.addr.to_string(),
-            paused: false,
-            restoring: false,
-            out_of_reach: true,
-            replicated: false,
-            limits: String::new(),
-            at_most: None,
-            memory: None,
-            disk: None,
+            queue: queue.name.as_str().into(),
+            node: String::new(),
+            addr: String::new(),
+            paused: queue.is_paused,
+            restoring: queue.restore.is_some_and(|restore| !restore.is_whole),
+            limits: queue.limits.clone(),
+            at_most: queue.at_most,
+            memory: queue.memory,
+            disk: queue.disk,
             subscriptions: Vec::new(),
-            sought: None,
-            jobs: stranded.jobs,
+            sought: Some(queue.sought).filter(|jobs| *jobs > 0),
+            jobs: queue.jobs,
         }
     }
 }
 
 impl QueueRow {
     /// Returns the cells of this queue's row in [`queues_table`].
-    fn cells(&self) -> [String; 7] {
-        let node = if self.replicated {
-            "replicated"
-        } else {
-            self.addr.as_str()
-        };
-
+    fn cells(&self) -> [String; 6] {
         let mut notes = Vec::new();
-        if self.out_of_reach {
-            notes.push("out of reach");
-        } else if self.restoring {
+        if self.restoring {
             notes.push("restore unfinished");
         } else if self.paused {
             notes.push("paused");
@@ -157,7 +140,6 @@ impl QueueRow {
 
         [
             Escaped(&self.queue).to_string(),
-            node.to_owned(),
             self.jobs.waiting.to_string(),
             self.jobs.delayed.to_string(),
             self.jobs.running.to_string(),
@@ -168,7 +150,7 @@ impl QueueRow {
 }
 
 fn queues_table(queues: &[QueueRow]) -> String {
-    let head = ["QUEUE", "NODE", "WAITING", "DELAYED", "RUNNING", "FAILED", ""];
+    let head = ["QUEUE", "WAITING", "DELAYED", "RUNNING", "FAILED", ""];
     let mut rows = vec![head.map(str::to_owned)];
     rows.extend(queues.iter().map(QueueRow::cells));
     table(&rows)

@@ -1,7 +1,7 @@
 //! Lists or counts the jobs of a selection. Nothing here changes a job.
 
-use dchan::{JobId, Namespace, Node, internal};
-use dchan_jobs::internal::{Change, Condition, Scan, Selection, ShortId, WorkerSearch};
+use dchan::{Namespace, Node, internal};
+use dchan_jobs::internal::{Change, Condition, Scan, Selection, WorkerSearch};
 use serde::Serialize;
 use tracing::info;
 
@@ -13,13 +13,12 @@ use super::{
     job_rows::{JobRow, JobTable, add_workers},
     list::payload,
     near_miss,
-    queues::FoundQueue,
 };
 use crate::{
     args::JobsArgs,
+    errors::{client_failure, queue_failure},
     escape::to_json,
     exit::Failure,
-    job_control::{client_failure, queue_failure, refusal},
     log::TARGET,
     output::write_to_stdout,
     progress::Progress,
@@ -29,10 +28,10 @@ use crate::{
 /// How many jobs a dry run shows.
 const DRY_RUN_JOBS: usize = 5;
 
-/// A search in a replicated queue.
+/// A search in a queue.
 pub(super) struct Search<'a> {
     node: &'a Node,
-    queue: &'a FoundQueue,
+    queue: &'a Namespace,
     args: &'a JobsArgs,
     workers: WorkerSearch<'a>,
 }
@@ -45,14 +44,14 @@ struct DryRun {
 }
 
 impl<'a> Search<'a> {
-    pub(super) fn new(node: &'a Node, queue: &'a FoundQueue, args: &'a JobsArgs) -> Self {
+    pub(super) fn new(node: &'a Node, queue: &'a Namespace, args: &'a JobsArgs) -> Self {
         Self { node, queue, args, workers: WorkerSearch::new(node) }
     }
 
     /// Lists up to `--count` matches. A table is printed as they are found. Returns the rest of the text to print.
     pub(super) async fn list(
         mut self,
-        selection: Selection,
+        selection: &Selection,
         stop: &Stop,
     ) -> Result<String, Failure> {
         let count = self.args.count;
@@ -75,7 +74,7 @@ impl<'a> Search<'a> {
         }
         let has_no_match = scan.has_seen_all() && scan.progress().matched == 0;
         if has_no_match {
-            near_miss::report(client, &selection, stop).await;
+            near_miss::report(client, selection, stop).await;
         }
 
         if self.args.json {
@@ -90,7 +89,7 @@ impl<'a> Search<'a> {
     /// Counts the jobs that the command is for, and returns the text to print.
     pub(super) async fn dry_run(
         mut self,
-        selection: Selection,
+        selection: &Selection,
         stop: &Stop,
     ) -> Result<String, Failure> {
         let client = internal::queue_client(self.node);
@@ -115,8 +114,8 @@ impl<'a> Search<'a> {
             warn_of_follow_ups(&scan.progress().follow_ups);
         }
         let has_spared = match change {
-            Some(Change::Discard) => warn_of_running(client, selection, &scan).await,
-            Some(Change::RunNow) => warn_of_scheduled(client, &selection, &scan).await,
+            Some(Change::Discard) => warn_of_running(client, selection.clone(), &scan).await,
+            Some(Change::RunNow) => warn_of_scheduled(client, selection, &scan).await,
             _ => false,
         };
 
@@ -164,33 +163,5 @@ impl<'a> Search<'a> {
 
         add_workers(&mut self.workers, &mut rows).await;
         Ok(rows)
-    }
-}
-
-/// Returns the id of the only job in the queue that has these first and last digits.
-pub(crate) async fn complete_id(
-    node: &Node,
-    queue: &Namespace,
-    id: &ShortId,
-) -> Result<JobId, Failure> {
-    let selection = Selection::new(queue.clone()).and(Condition::Id(id.clone()));
-    let mut scan = Scan::new(internal::queue_client(node), selection).at_most(2);
-    let progress = Progress::of_scan(&scan);
-
-    let mut ids = Vec::new();
-    while !scan.is_over() {
-        let views = scan.list_next().await.map_err(client_failure)?;
-        ids.extend(views.iter().map(|view| view.job.id));
-        progress.follow(&scan);
-    }
-
-    match ids[..] {
-        [id] => Ok(id),
-        [] => {
-            Err(refusal("no job in the queue has such an id: one that is over needs all 32 digits"))
-        }
-        [one, other, ..] => {
-            Err(refusal(&format!("several jobs have such an id, such as {one} and {other}")))
-        }
     }
 }
