@@ -31,7 +31,7 @@ fn texts(cluster: &Cluster) -> Value {
 #[test]
 fn an_option_that_would_not_limit_a_change_is_refused() {
     let (cluster, _node) = one();
-    ok(&cluster, "push q --replicated --group g", "a\nb\n");
+    ok(&cluster, "push q --group g", "a\nb\n");
 
     for options in [
         "--state failed --delete",
@@ -77,8 +77,8 @@ fn an_import_names_discarded_jobs_and_revives_them_once_in_their_order() {
 #[test]
 fn an_import_names_a_job_whose_key_another_one_has() {
     let (cluster, _node) = one();
-    ok(&cluster, "push old --replicated --unique k", "a\n");
-    ok(&cluster, "push q --replicated --unique k", "b\n");
+    ok(&cluster, "push old --unique k", "a\n");
+    ok(&cluster, "push q --unique k", "b\n");
 
     let exported = ok(&cluster, "jobs old --export", "").out;
     assert_said(&ok(&cluster, "push q --import", &exported), "1 job in no queue: other jobs have");
@@ -90,7 +90,7 @@ fn two_subscribers_get_one_id_and_different_idempotency_keys() {
     ok(&cluster, "jobs billing --subscribe order.*", "");
     ok(&cluster, "jobs shipping --subscribe order.*", "");
     ok(&cluster, &format!("publish order.placed --id {ID}"), "event\n");
-    ok(&cluster, &format!("push billing --replicated --id {ID}"), "pushed\n");
+    ok(&cluster, &format!("push billing --id {ID}"), "pushed\n");
     let shared = ID.child("order.placed");
 
     // Applications store these keys, so their values must never change.
@@ -113,49 +113,24 @@ fn two_subscribers_get_one_id_and_different_idempotency_keys() {
 }
 
 #[test]
-fn a_push_warns_of_a_single_disk_that_it_has_not_chosen() {
-    const WARNING: &str = "the jobs go to a single disk";
-    let (cluster, _node) = one();
-    let own_disk = format!("push shared --data {}", cluster.path("own").display());
-
-    for (args, warns) in [
-        ("push q", true),
-        ("push q --local", false),
-        ("push shared --replicated", false),
-        ("push shared", false),
-        ("push q", true),
-        (&own_disk, true),
-    ] {
-        let said = ok(&cluster, args, "a\n").err;
-        assert_eq!(said.contains(WARNING), warns, "{args}: {said}");
-        assert!(!said.contains("unless"), "{args}: {said}");
-    }
-
-    assert_eq!(run(&cluster, "push q --local --replicated", "a\n").code, 2);
-    let queues = json(&cluster, "jobs --json");
-    let local = queues.as_array().unwrap().iter().find(|row| row["queue"] == "q").unwrap();
-    assert!(local["waiting"] == 3 && local["replicated"] != true, "{queues}");
-}
-
-#[test]
 fn keys_that_make_different_jobs_duplicates_get_a_warning() {
     let (cluster, _node) = one();
-    let single = ok(&cluster, "push q --replicated --unique k", "a\n");
+    let single = ok(&cluster, "push q --unique k", "a\n");
     assert!(!single.err.contains("--unique"), "{single:?}");
     ok(&cluster, &format!("push q --after-batch {ID}"), "a\n");
 
     for (args, input, warning) in [
-        ("push q --replicated --unique k", "a\nb\n", "the same key, so they are skipped"),
-        ("push q --replicated --unique k --replace", "a\nb\n", "each replaces the one before"),
-        (&format!("push local --id {ID}"), "a\nb\n", "--ids gives each its own"),
+        ("push q --unique k", "a\nb\n", "the same key, so they are skipped"),
+        ("push q --unique k --replace", "a\nb\n", "each replaces the one before"),
+        (&format!("push other --id {ID}"), "a\nb\n", "--ids gives each its own"),
         (&format!("push q --after-batch {ID}"), "b\n", "its one follow-up"),
-        ("push q --replicated --unique null", "a\n", "never set"),
+        ("push q --unique null", "a\n", "never set"),
         (&format!("publish t --ids {NIL}"), "a\n", "never set"),
     ] {
         assert_said(&ok(&cluster, args, input), warning);
     }
 
-    let worker = work(&cluster, &["other", "--", "sh", "-c", ""], Stdio::null());
+    let worker = work(&cluster, &["idle", "--", "sh", "-c", ""], Stdio::null());
     assert!(worker.stderr().contains("the script after -c is empty"));
 }
 
@@ -185,11 +160,7 @@ fn the_api_ignores_no_filter_and_warns_of_doubtful_keys() {
         .env("DCHAN_HTTP_TOKEN", TOKEN);
     let _node = cluster.spawn_with(&mut program, Stdio::null(), Stdio::null()).ready();
 
-    ok(
-        &cluster,
-        &format!("push q --replicated --attempts 1 --group g --unique k --id {ID}"),
-        "a\n",
-    );
+    ok(&cluster, &format!("push q --attempts 1 --group g --unique k --id {ID}"), "a\n");
     let _worker = work(&cluster, &["q", "--", "false"], Stdio::null());
     assert_said(&run(&cluster, &format!("jobs q --wait {ID}"), ""), "has failed");
 
@@ -202,6 +173,13 @@ fn the_api_ignores_no_filter_and_warns_of_doubtful_keys() {
         ("POST /queues/q/jobs?unique=k", "", "1", "has failed, so nothing runs"),
         (&format!("DELETE /queues/q/jobs/{ID}"), "", "{}", "the body has no effect"),
         ("POST /queues/r/jobs", "idempotency-key: undefined\r\n", "1", "never set"),
+        // A request may be repeated at a node of another release, so the id that its key gives must never change.
+        (
+            "POST /queues/a%2Fb/jobs",
+            "idempotency-key: order 17\r\n",
+            "1",
+            "261388ea603b41232f9fbe1b4960e9c2",
+        ),
         ("POST /queues/r/jobs?unique=None", "", "1", "never set"),
         (&format!("POST /topics/t?id={NIL}"), "", "1", "never set"),
     ] {
@@ -239,16 +217,13 @@ fn a_deletion_that_is_refused_keeps_the_subscriptions() {
 }
 
 #[test]
-fn a_list_names_a_frozen_follower_without_waiting_for_its_timeout() {
+fn a_queue_is_listed_and_changed_without_a_frozen_follower() {
     let (cluster, nodes) = three();
-    ok(&cluster, "push q --replicated", "a\n");
+    ok(&cluster, "push q", "a\n");
     let follower = (leader(&cluster) + 1) % 3;
     nodes[follower].signal("-STOP");
 
-    // The error states how long the node was given, which a busy machine does not change. On such a machine, the
-    // follower may have left the view before the command asks.
-    let listed = run(&cluster, "jobs", "");
-    assert!(listed.out.contains("replicated"), "{listed:?}");
-    assert_said(&listed, &cluster.founders[follower]);
-    assert!(listed.err.contains("for 200ms") || listed.err.contains("is down"), "{listed:?}");
+    assert_eq!(texts(&cluster), json!(["a"]));
+    assert_eq!(ok(&cluster, "jobs q --pause", "").out, "paused\n");
+    assert_eq!(each(&json(&cluster, "jobs --json"), "paused"), json!([true]));
 }

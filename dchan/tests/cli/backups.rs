@@ -1,4 +1,4 @@
-//! Backups through pipes and links, of clusters with local queues, and restores of single queues.
+//! Backups through pipes and links, and restores of single queues.
 
 use std::{
     fs,
@@ -17,12 +17,11 @@ use crate::cli::{
 /// Returns a cluster with two jobs in the queue `a` and one in `b`, and the path of their backup.
 fn backed_up() -> (Cluster, Process, String) {
     let (cluster, node) = one();
-    ok(&cluster, "push a --replicated", "1\n2\n");
-    ok(&cluster, "push b --replicated", "3\n");
+    ok(&cluster, "push a", "1\n2\n");
+    ok(&cluster, "push b", "3\n");
 
     let file = cluster.path("backup").display().to_string();
-    let said = ok(&cluster, &format!("backup {file}"), "").err;
-    assert!(!said.contains("local"), "{said}");
+    ok(&cluster, &format!("backup {file}"), "");
     (cluster, node, file)
 }
 
@@ -30,7 +29,7 @@ fn backed_up() -> (Cluster, Process, String) {
 fn a_deleted_queue_is_restored_beside_the_others() {
     let (cluster, _node, file) = backed_up();
     ok(&cluster, "jobs a --delete", "");
-    ok(&cluster, "push b --replicated", "4\n");
+    ok(&cluster, "push b", "4\n");
 
     let all = run(&cluster, &format!("restore {file}"), "");
     assert!(all.code == 1 && all.err.contains("--queue NAME"), "{all:?}");
@@ -100,13 +99,11 @@ fn a_backup_goes_through_a_pipe() {
 }
 
 #[test]
-fn a_backup_follows_a_link_and_names_the_local_queues_that_it_lacks() {
+fn a_backup_follows_a_link() {
     let (cluster, _node, _) = backed_up();
-    ok(&cluster, "push invoices", "1\n");
     symlink("target", cluster.path("link")).unwrap();
 
-    let said = ok(&cluster, &format!("backup {}", cluster.path("link").display()), "").err;
-    assert!(said.contains("local queues 'invoices':"), "{said}");
+    ok(&cluster, &format!("backup {}", cluster.path("link").display()), "");
     assert!(cluster.path("link").is_symlink() && cluster.path("target").is_file());
 }
 

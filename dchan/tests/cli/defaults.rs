@@ -7,7 +7,10 @@ use std::{
     process::{Command, Stdio},
 };
 
-use crate::cli::process::{Cluster, program};
+use crate::cli::{
+    process::{Cluster, program},
+    replicated::json,
+};
 
 #[test]
 fn variables_stand_for_options_and_options_win() {
@@ -34,6 +37,30 @@ fn variables_stand_for_options_and_options_win() {
 }
 
 #[test]
+fn variables_give_a_node_its_certificate_and_its_name() {
+    let mut cluster = Cluster::of::<1>();
+    let certs = cluster.path("certs");
+    for args in [&["certs", "init", "--dir"][..], &["certs", "issue", "127.0.0.1", "--dir"]] {
+        let made = cluster.program().args(args).arg(&certs).output().unwrap();
+        assert!(made.status.success(), "{made:?}");
+    }
+
+    let mut node = cluster.program();
+    node.args(cluster.args(0, &["node"])).env("DCHAN_NAME", "first");
+    for (variable, option, file) in [
+        ("DCHAN_CA", "--ca", "ca.pem"),
+        ("DCHAN_CERT", "--cert", "127.0.0.1.pem"),
+        ("DCHAN_KEY", "--key", "127.0.0.1.key"),
+    ] {
+        node.env(variable, certs.join(file));
+        cluster.options.extend([option.into(), certs.join(file).display().to_string()]);
+    }
+    let _founder = cluster.spawn_with(&mut node, Stdio::null(), Stdio::null()).ready();
+
+    assert_eq!(json(&cluster, "list --json")["nodes"][0]["display_name"], "first");
+}
+
+#[test]
 fn a_wrong_variable_is_named_and_an_empty_one_is_none() {
     let home = tempfile::tempdir().unwrap();
     let said = |name: &str, value: &str, args: &[&str]| {
@@ -43,6 +70,8 @@ fn a_wrong_variable_is_named_and_an_empty_one_is_none() {
     };
     let wrong = said("DCHAN_PEERS", "7001", &["recv", "x"]);
     assert!(wrong.contains("variable DCHAN_PEERS"), "{wrong}");
+    let size = said("DCHAN_MAX_MEMORY", "much", &["node"]);
+    assert!(size.contains("variable DCHAN_MAX_MEMORY"), "{size}");
     let typed = said("DCHAN_PEERS", "127.0.0.1:1", &["recv", "x", "--peers", "7001"]);
     assert!(typed.contains("there is no colon") && !typed.contains("variable"), "{typed}");
     // It gets as far as to look at the name of the cluster.

@@ -261,7 +261,7 @@ fn commands_end_when_their_founders_have_become_another_cluster() {
         start(&["node"]),
         start(&["recv", "lines"]),
         start(&["send", "lines"]),
-        start(&["push", "jobs", "--replicated"]),
+        start(&["push", "jobs"]),
     ];
 
     drop(founder);

@@ -7,7 +7,7 @@ use std::{
 
 use crate::cli::{
     calls::{call, serve_script},
-    process::{Cluster, Process},
+    process::Cluster,
 };
 
 /// Runs a command with this input to its end, which must have this exit code. Returns its stderr.
@@ -35,13 +35,6 @@ fn sent(
     (fs::read(to).unwrap(), said)
 }
 
-fn keeper(cluster: &Cluster) -> Process {
-    let data = cluster.path("data");
-    cluster
-        .run(&["node", "--data", data.to_str().unwrap()], Stdio::null(), Stdio::null())
-        .ready()
-}
-
 /// The texts of the waiting jobs of a queue, sorted.
 fn waiting(cluster: &Cluster, queue: &str) -> Vec<String> {
     let to = cluster.path("jobs");
@@ -67,8 +60,8 @@ const COMPACT: &str = r#"{"at":94.95886283158103,"to":["zoë"]}"#;
 
 #[test]
 fn pretty_printed_json_in_utf_16_is_sent_pushed_and_called_with() {
-    let cluster = Cluster::start();
-    let (_keeper, _server) = (keeper(&cluster), serve_script(&cluster, &[], "cat"));
+    let cluster = Cluster::start_with_data();
+    let _server = serve_script(&cluster, &[], "cat");
     let (one, two) = (utf_16(PRETTY), utf_16(&PRETTY.repeat(2)));
     let line = format!("{COMPACT}\n");
     assert_eq!(sent(&cluster, &["--json"], &two, 0).0, line.repeat(2).as_bytes());
@@ -80,8 +73,7 @@ fn pretty_printed_json_in_utf_16_is_sent_pushed_and_called_with() {
 
 #[test]
 fn an_error_in_json_names_its_line_and_pushes_no_fragment() {
-    let cluster = Cluster::start();
-    let _keeper = keeper(&cluster);
+    let cluster = Cluster::start_with_data();
     let input = format!("{PRETTY}[\n  1\n  2\n]\n3\n");
     let said = run(&cluster, &["push", "stream", "--json"], input, 1);
     assert!(
@@ -99,8 +91,7 @@ fn an_error_in_json_names_its_line_and_pushes_no_fragment() {
 
 #[test]
 fn a_list_from_windows_causes_one_warning_unless_it_is_read_as_text() {
-    let cluster = Cluster::start();
-    let _keeper = keeper(&cluster);
+    let cluster = Cluster::start_with_data();
     for (input, seen) in [
         (b"a.png\nb.png\r\nc.png\r\n".to_vec(), "line 2 ends with a carriage return"),
         ("\u{feff}a.png\nb.png\nc.png\n".into(), "line 1 begins with a byte order mark"),
@@ -120,9 +111,17 @@ fn a_list_from_windows_causes_one_warning_unless_it_is_read_as_text() {
 }
 
 #[test]
+fn jobs_are_the_bytes_of_lines_of_null_terminated_parts_or_of_files() {
+    let cluster = Cluster::start_with_data();
+    run(&cluster, &["push", "q"], "\u{feff}a\r\n\n", 0);
+    run(&cluster, &["push", "q", "--null"], "b\nc\0", 0);
+    run(&cluster, &["push", "q", "--file", "-"], "d\r\n\0", 0);
+    assert_eq!(waiting(&cluster, "q"), ["", "b\nc", "d\r\n\0", "\u{feff}a\r"]);
+}
+
+#[test]
 fn an_endless_input_is_refused_when_it_passes_the_limit() {
-    let cluster = Cluster::start();
-    let _keeper = keeper(&cluster);
+    let cluster = Cluster::start_with_data();
     for (args, code) in [
         ("call it", 2),
         ("schedule q daily --every 1d", 2),
@@ -138,7 +137,7 @@ fn an_endless_input_is_refused_when_it_passes_the_limit() {
 }
 
 #[test]
-fn a_tilde_is_the_home_directory_unless_an_earlier_release_has_made_that_path() {
+fn a_tilde_is_the_home_directory_unless_that_path_exists() {
     let cluster = Cluster::start();
     let cwd = tempfile::tempdir().unwrap();
     let start = |data| {

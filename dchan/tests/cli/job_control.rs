@@ -14,10 +14,10 @@ const ID: &str = "00000000000000000000000000000007";
 #[test]
 fn options_of_jobs_are_listed_exported_and_obeyed() {
     let (cluster, _node) = one();
-    ok(&cluster, "push q --replicated --priority low --group a --expires-after 1h", "low\n");
-    ok(&cluster, "push q --replicated --unique k", "replaced\n");
-    ok(&cluster, "push q --replicated --unique k --replace", "normal\n");
-    ok(&cluster, &format!("push q --replicated --priority high --id {ID}"), "high\n");
+    ok(&cluster, "push q --priority low --group a --expires-after 1h", "low\n");
+    ok(&cluster, "push q --unique k", "replaced\n");
+    ok(&cluster, "push q --unique k --replace", "normal\n");
+    ok(&cluster, &format!("push q --priority high --id {ID}"), "high\n");
     assert!(ok(&cluster, "jobs q", "").out.contains("PRIORITY"));
     let exported = ok(&cluster, "jobs q --export", "").out;
     ok(&cluster, "push r --import", &exported);
@@ -33,7 +33,7 @@ fn options_of_jobs_are_listed_exported_and_obeyed() {
         work(&cluster, &["r", "--", "echo", "{}"], fs::File::create(&out).unwrap().into());
     until("all have run", || fs::read_to_string(&out).unwrap() == "high\nnormal\nlow\n");
     assert_eq!(ok(&cluster, &format!("jobs r --wait {ID}"), "").out, "done\n");
-    for wrong in ["--priority high", "--replicated --replace", "--import --group a"] {
+    for wrong in ["--replace", "--import --group a"] {
         assert_eq!(run(&cluster, &format!("push q {wrong}"), "x\n").code, 2, "{wrong}");
     }
 }
@@ -42,7 +42,7 @@ fn options_of_jobs_are_listed_exported_and_obeyed() {
 fn limits_are_set_shown_and_cleared() {
     let (cluster, _node) = one();
     assert_eq!(run(&cluster, "jobs q --at-once 2", "").code, 1, "there is no such queue");
-    ok(&cluster, "jobs q --replicate", "");
+    ok(&cluster, "push q", "");
     ok(&cluster, "jobs q --at-once 2 --rate 10/s", "");
     let all = "2 at once, 1 at once per group, 10 per 1s";
     assert_eq!(ok(&cluster, "jobs q --at-once-per-group 1", "").out, format!("limits: {all}\n"));
@@ -57,7 +57,7 @@ fn limits_are_set_shown_and_cleared() {
 #[test]
 fn the_command_of_a_cancelled_job_is_ended() {
     let (cluster, _node) = one();
-    ok(&cluster, &format!("push q --replicated --id {ID}"), "x\n");
+    ok(&cluster, &format!("push q --id {ID}"), "x\n");
     let worker =
         work(&cluster, &["q", "--", "sh", "-c", "echo begun >&2; sleep 600"], Stdio::null());
     until("it begins", || worker.stderr().contains("begun"));
@@ -85,8 +85,10 @@ fn a_paused_schedule_and_its_job_are_backed_up_and_restored() {
     assert_eq!(run(&old, &format!("restore {file}"), "").code, 1);
 
     let (new, _node) = one();
-    assert!(ok(&new, &format!("restore {file}"), "").out.contains("will run again"));
-    ok(&new, "restore --resume", "");
+    let restored = ok(&new, &format!("restore {file}"), "").out;
+    let contents = "restored 1 queue with 1 job, 1 schedule and 0 remembered ids, as of ";
+    assert!(restored.starts_with(contents) && restored.contains("will run again"), "{restored}");
+    assert_eq!(ok(&new, "restore --resume", "").out, "resumed the restore of 1 queue\n");
     assert_eq!(run(&new, "restore --resume", "").code, 1);
     let listed = json(&new, "schedule --json");
     assert_eq!(each(&listed, "last_job"), json!([job.trim()]));
@@ -143,10 +145,10 @@ fn other_schedules_are_removed_unless_a_name_to_retain_is_misspelt() {
 #[test]
 fn a_group_is_listed_limited_and_cancelled() {
     let (cluster, _node) = one();
-    ok(&cluster, "push q --replicated --attempts 25 --group a", "1\n2\n");
+    ok(&cluster, "push q --attempts 25 --group a", "1\n2\n");
     ok(
         &cluster,
-        "push q --replicated --group b --job-attempts 300 --retry-after 1s..1m --at 2100-01-01T00:00:00+01:00",
+        "push q --group b --job-attempts 300 --retry-after 1s..1m --at 2100-01-01T00:00:00+01:00",
         "3\n",
     );
     assert_eq!(each(&json(&cluster, "jobs q --group b --json"), "state"), json!(["Delayed"]));
@@ -169,8 +171,8 @@ fn a_group_is_listed_limited_and_cancelled() {
         "jobs q --group a --delete",
         "jobs q --state failed --discard waiting",
         "jobs q --group a --rate 1/s",
-        "push q --attempts 16",
-        "push q --replicated --at 2100-01-01T00:00:00",
+        "push q --attempts 0",
+        "push q --at 2100-01-01T00:00:00",
     ] {
         assert_eq!(run(&cluster, wrong, "").code, 2, "{wrong}");
     }
@@ -186,17 +188,15 @@ fn the_beginning_of_a_json_job_of_any_size_is_listed() {
         jobs += &format!("{}\n", json!({"ann".repeat(len): 1}));
     }
 
-    for (queue, option) in [("local", ""), ("replicated", " --replicated")] {
-        ok(&cluster, &format!("push {queue} --json{option}"), &jobs);
-        let listed = ok(&cluster, &format!("jobs {queue}"), "").out;
-        assert_eq!(listed.matches("{\"ann").count(), 9, "{listed}");
-    }
+    ok(&cluster, "push q --json", &jobs);
+    let listed = ok(&cluster, "jobs q", "").out;
+    assert_eq!(listed.matches("{\"ann").count(), 9, "{listed}");
 }
 
 #[test]
 fn an_imported_reason_has_the_limit_of_all_others() {
     let (cluster, _node) = one();
-    ok(&cluster, "push q --replicated --attempts 1", "x\n");
+    ok(&cluster, "push q --attempts 1", "x\n");
     let _worker = work(&cluster, &["q", "--", "false"], Stdio::null());
     until("it fails", || each(&json(&cluster, "jobs --json"), "failed") == json!([1]));
 

@@ -262,3 +262,14 @@ fn a_command_answers_json() {
     call(&cluster, &["--json"], b"1").answers(b"{\"a\": [1]}\n");
     call(&cluster, &["--json"], b"{\"b\" : 2}").answers(b"\"{\\\"b\\\":2} it\\n\"\n");
 }
+
+#[test]
+fn a_receiver_of_lines_fails_at_its_end_if_it_has_skipped_a_value() {
+    let cluster = Cluster::start();
+    let (mut recv, got) = run_into(&cluster, &["recv", "jobs", "--count", "1"], "got");
+    send(&cluster, &["--json"], "{\"a\": 1}\n").ends_with(1);
+    send(&cluster, &[], "line\n").ends_with(0);
+
+    recv.ends_with(1);
+    assert_eq!(fs::read_to_string(got).unwrap(), "line\n");
+}

@@ -49,7 +49,7 @@ fn wait_until_empty(cluster: &Cluster) {
 fn one_process_does_all_jobs_in_order_and_ends_with_its_stdin() {
     let (cluster, _node) = one();
     let jobs: String = (0..300).map(|n| format!("{n}\n")).collect();
-    ok(&cluster, "push q --replicated --json", &jobs);
+    ok(&cluster, "push q --json", &jobs);
     let script = "trap 'echo ended' EXIT; while next; do echo $job; say done; done";
     let mut worker = worker(&cluster, &["--at-once", "16"], script);
     wait_until_empty(&cluster);
@@ -65,7 +65,7 @@ fn one_process_does_all_jobs_in_order_and_ends_with_its_stdin() {
 #[test]
 fn outcomes_settle_their_jobs_and_wrong_answers_settle_none() {
     let (cluster, _node) = one();
-    ok(&cluster, "push q --replicated", "refuse\nsnooze\nfail\nodd\ntwice\n");
+    ok(&cluster, "push q", "refuse\nsnooze\nfail\nodd\ntwice\n");
     let script = r#"while next; do case $job$attempt in
         '"refuse"1') say refuse ',"reason":"no\u001b[2J"';;
         '"snooze"1') say snooze ',"seconds":3600';;
@@ -89,7 +89,7 @@ fn outcomes_settle_their_jobs_and_wrong_answers_settle_none() {
 #[test]
 fn a_pretty_printed_answer_settles_its_job_and_a_pretty_printed_task_does_not() {
     let (cluster, _node) = one();
-    ok(&cluster, "push q --replicated", "json\npython\ntask\n");
+    ok(&cluster, "push q", "json\npython\ntask\n");
     let script = r#"while next; do echo 'a stray {'; case $job in
         '"json"') printf '{\n  "id": "%s",\n  "answer": {\n    "a": "\\"}"\n  },\n  "outcome": "done"\n}\n' $id;;
         '"python"') printf "it's over{'id': '%s',\n 'outcome': 'done'}\n" $id;;
@@ -104,7 +104,7 @@ fn a_pretty_printed_answer_settles_its_job_and_a_pretty_printed_task_does_not() 
 #[test]
 fn an_exit_fails_only_the_jobs_that_were_read_and_not_answered() {
     let (cluster, _node) = one();
-    ok(&cluster, "push q --replicated", "a\nb\nc\n");
+    ok(&cluster, "push q", "a\nb\nc\n");
     // The first process reads nothing. The second one leaves a child behind, which has its pipes.
     let script = r#"
         [ -e first ] || { touch first; sleep 1; exit 1; }
@@ -153,7 +153,7 @@ const BROKEN_IMPORT: &str = "[ -e mended ] || { echo no module named mail >&2; e
 #[test]
 fn a_command_that_never_starts_is_not_ready_gets_no_jobs_and_is_a_problem_until_it_is_mended() {
     let (cluster, _node) = one();
-    ok(&cluster, "push q --replicated", "a\nb\n");
+    ok(&cluster, "push q", "a\nb\n");
     let script = format!("{BROKEN_IMPORT}; while next; do say done; done");
     let (broken, http) = deploy(&cluster, ["work", "q"], &script);
 
@@ -177,7 +177,7 @@ fn a_command_that_never_starts_is_not_ready_gets_no_jobs_and_is_a_problem_until_
     assert_eq!(output(&cluster), "1\n1\n");
 
     fs::write(cluster.path("mended"), "").unwrap();
-    ok(&cluster, "push q --replicated", "c\n");
+    ok(&cluster, "push q", "c\n");
     wait_until_empty(&cluster);
     assert_eq!(readiness(&http), "ready");
     assert_eq!(command_problem(&cluster), None);
@@ -186,7 +186,7 @@ fn a_command_that_never_starts_is_not_ready_gets_no_jobs_and_is_a_problem_until_
 #[test]
 fn a_command_that_fails_late_in_its_start_takes_jobs_only_once() {
     let (cluster, _node) = one();
-    ok(&cluster, "push q --replicated", "a\n");
+    ok(&cluster, "push q", "a\n");
     // The first process fails once it has the job. The others live for more than 2 s, but not as long as it did.
     let script = r#"
         [ -e first ] && { sleep 2.5; exit 1; }
@@ -237,7 +237,7 @@ fn a_server_takes_no_calls_while_its_command_cannot_start() {
 #[test]
 fn a_command_is_ended_when_a_line_passes_the_limit_and_not_at_its_end() {
     let (cluster, _node) = one();
-    ok(&cluster, "push q --replicated", "a\n");
+    ok(&cluster, "push q", "a\n");
     let worker = worker(&cluster, &[], "next; head -c 70000000 /dev/zero; sleep 600");
     until("it is ended", || worker.stderr().contains("sh wrote a line of more than"));
 }
@@ -245,7 +245,7 @@ fn a_command_is_ended_when_a_line_passes_the_limit_and_not_at_its_end() {
 #[test]
 fn a_command_is_told_of_a_cancellation_and_of_its_time_limit() {
     let (cluster, _node) = one();
-    ok(&cluster, &format!("push q --replicated --id {ID}"), "a\n");
+    ok(&cluster, &format!("push q --id {ID}"), "a\n");
     let script = r#"while next; do echo begun; next; echo "$line"; say fail; done"#;
     let mut patient = worker(&cluster, &[], script);
     until("it begins", || output(&cluster) == "begun\n");
@@ -255,7 +255,7 @@ fn a_command_is_told_of_a_cancellation_and_of_its_time_limit() {
     patient.ends_with(0);
     assert_eq!(output(&cluster), format!("begun\n{{\"id\":\"{ID}\",\"cancel\":true}}\n"));
 
-    ok(&cluster, "push q --replicated", "b\n");
+    ok(&cluster, "push q", "b\n");
     let hasty = worker(&cluster, &["--time-limit", "100ms"], script);
     until("it fails", || hasty.stderr().contains("it took longer than 100ms"));
     assert_eq!(starts(&hasty), 1);
@@ -264,8 +264,8 @@ fn a_command_is_told_of_a_cancellation_and_of_its_time_limit() {
 #[test]
 fn a_command_that_ignores_a_cancellation_is_ended_and_its_other_jobs_lose_no_attempt() {
     let (cluster, _node) = one();
-    ok(&cluster, &format!("push q --replicated --id {ID}"), "a\n");
-    ok(&cluster, "push q --replicated", "b\n");
+    ok(&cluster, &format!("push q --id {ID}"), "a\n");
+    ok(&cluster, "push q", "b\n");
     let script = r#"
         [ -e first ] || { touch first; next; next; echo begun; sleep 600; }
         while next; do echo "$job $attempt"; say done; done"#;
@@ -280,13 +280,13 @@ fn a_command_that_ignores_a_cancellation_is_ended_and_its_other_jobs_lose_no_att
 #[test]
 fn a_last_attempt_is_not_repeated_when_its_command_is_ended_for_another_job() {
     let (cluster, _node) = one();
-    ok(&cluster, &format!("push q --replicated --id {ID}"), "a\n");
-    ok(&cluster, "push q --replicated", "b\n");
+    ok(&cluster, &format!("push q --id {ID}"), "a\n");
+    ok(&cluster, "push q", "b\n");
     let script = "next; next; echo begun; sleep 600";
     let _worker = worker(&cluster, &["--at-once", "2"], script);
     until("it begins", || output(&cluster) == "begun\n");
     // The worker has been told that this attempt is not the last.
-    ok(&cluster, "push q --replicated --attempts 1", "");
+    ok(&cluster, "push q --attempts 1", "");
     ok(&cluster, &format!("jobs q --cancel {ID}"), "");
     let failed = || json(&cluster, "jobs q --state failed --json").to_string();
     until("the other job has failed", || failed().contains("because of another job"));
@@ -295,7 +295,7 @@ fn a_last_attempt_is_not_repeated_when_its_command_is_ended_for_another_job() {
 #[test]
 fn a_slow_start_does_not_count_towards_the_time_limit() {
     let (cluster, _node) = one();
-    ok(&cluster, "push q --replicated", "a\n");
+    ok(&cluster, "push q", "a\n");
     let script = r#"sleep 6; while next; do echo "$line"; say done; done"#;
     let mut worker = worker(&cluster, &["--time-limit", "4s"], script);
     wait_until_empty(&cluster);

@@ -132,7 +132,7 @@ impl Site {
     /// Pushes a job with one attempt, and waits for its end.
     fn ending_of(&self, queue: &str, job: &str) -> Ended {
         let id = JobId(1).child(job);
-        let push = format!("push {queue} --replicated --json --attempts 1 --id {id} --remember 1h");
+        let push = format!("push {queue} --json --attempts 1 --id {id} --remember 1h");
         ok(&self.cluster, &push, job);
         run(&self.cluster, &format!("jobs {queue} --wait {id}"), "")
     }
@@ -195,12 +195,12 @@ fn what_a_handler_does_decides_the_outcome_and_shows_in_the_log() {
         until("the traceback names the function", || worker.stderr().contains("explode"));
         until("the refusal is logged", || worker.stderr().contains("is refused: never"));
 
-        ok(&site.cluster, "push q --replicated", "snooze\n");
+        ok(&site.cluster, "push q", "snooze\n");
         let delayed = || json(&site.cluster, "jobs q --json --state delayed");
         until("it snoozes", || each(&delayed(), "attempts") == json!([0]));
 
         // Neither of these ends before the other has begun.
-        ok(&site.cluster, "push q --replicated", "meet\n");
+        ok(&site.cluster, "push q", "meet\n");
         assert_eq!(site.ending_of("q", r#""meet""#).out, "done\n");
 
         assert_eq!(site.ending_of("q", r#""push""#).out, "done\n");

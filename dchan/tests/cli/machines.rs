@@ -17,7 +17,7 @@ use serde_json::json;
 use crate::cli::{
     clock::{compile_library, library},
     process::{Cluster, Process, free_addresses, until},
-    replicated::{json, ok, run},
+    replicated::{json, ok, run, work},
     web::get,
 };
 
@@ -63,42 +63,30 @@ fn a_suspend_ends_delays_and_a_jump_of_the_wall_clock_does_not() {
     command.env("TEST_BOOT_CLOCK", cluster.path("boot"));
     let _node = start_founder(&cluster, &mut command).ready();
 
-    for queue in ["replicated --replicated", "local --local"] {
-        ok(&cluster, &format!("push {queue} --after 1h"), "overdue\n");
-        ok(&cluster, &format!("push {queue} --after 20h"), "later\n");
-    }
-    ok(&cluster, "schedule replicated tick --every 2h", "tick\n");
+    ok(&cluster, "push q --after 1h", "overdue\n");
+    ok(&cluster, "push q --after 20h", "later\n");
+    ok(&cluster, "schedule q tick --every 2h", "tick\n");
 
     set_ahead(&cluster, "wall", 8 * HOUR);
-    for queue in ["replicated", "local"] {
-        // This push makes the queue read its clock.
-        ok(&cluster, &format!("push {queue} --after 20h"), "later\n");
-        assert_eq!(json(&cluster, &format!("jobs {queue} --state waiting --json")), json!([]));
-    }
+    // This push makes the queue read its clock.
+    ok(&cluster, "push q --after 20h", "later\n");
+    assert_eq!(json(&cluster, "jobs q --state waiting --json"), json!([]));
 
-    // The workers wait before the suspend, so that no request wakes the queues after it.
-    for queue in ["replicated", "local"] {
-        ok(&cluster, &format!("push {queue}"), "first\n");
-    }
-    let output = fs::File::options().create(true).append(true).open(cluster.path("ran")).unwrap();
-    let _workers = ["replicated", "local"].map(|queue| {
-        let mut command = cluster.program();
-        command.args(["work", queue, "--peers", &cluster.founder, "--", "echo", "{}"]);
-        cluster.spawn_with(&mut command, Stdio::null(), output.try_clone().unwrap().into())
-    });
+    // The worker waits before the suspend, so that no request wakes the queue after it.
+    ok(&cluster, "push q", "first\n");
+    let output = fs::File::create(cluster.path("ran")).unwrap();
+    let _worker = work(&cluster, &["q", "--", "echo", "{}"], output.into());
     let ran = || {
         let text = fs::read_to_string(cluster.path("ran")).unwrap();
         let mut jobs: Vec<String> = text.lines().map(String::from).collect();
         jobs.sort();
         jobs
     };
-    until("both workers have run a job", || ran() == ["first", "first"]);
-    until("the outcomes are stored", || {
-        json(&cluster, "jobs replicated --state running --json") == json!([])
-    });
+    until("the worker has run a job", || ran() == ["first"]);
+    until("the outcome is stored", || json(&cluster, "jobs q --state running --json") == json!([]));
 
     set_ahead(&cluster, "boot", 8 * HOUR);
-    until("all that was due has run", || ran() == ["first", "first", "overdue", "overdue", "tick"]);
+    until("all that was due has run", || ran() == ["first", "overdue", "tick"]);
 }
 
 #[test]
@@ -114,7 +102,7 @@ fn idle_http_connections_leave_most_descriptors_to_the_node() {
     let _idle: Vec<_> = (0..64).map(|_| TcpStream::connect(&http).unwrap()).collect();
     // The server accepts connections in order, so it has dealt with all others by now.
     assert_eq!(get(&http, "/live").next().unwrap(), "HTTP/1.1 200 OK");
-    ok(&cluster, "push mails --replicated", "job\n");
+    ok(&cluster, "push mails", "job\n");
     assert!(!node.stderr().contains("Too many open files"), "{}", node.stderr());
 }
 
@@ -132,7 +120,7 @@ fn root_is_refused_on_the_directory_of_a_service_and_a_foreign_file_is_named() {
     let as_service =
         || start_founder(&cluster, Command::new(&executable).uid(SERVICE_USER).gid(SERVICE_USER));
     let service = as_service().ready();
-    ok(&cluster, "push mails --replicated", "job\n");
+    ok(&cluster, "push mails", "job\n");
     stop(service);
 
     let mut root = cluster.node(0);
@@ -140,7 +128,7 @@ fn root_is_refused_on_the_directory_of_a_service_and_a_foreign_file_is_named() {
     assert!(root.stderr().contains("belong to user 54321"), "{}", root.stderr());
     assert_eq!(files_of_root(&data), "");
 
-    // An earlier release has let root write.
+    // Root has written a file by other means, such as a copy.
     let segments = fs::read_dir(data.join("replicated/copy")).unwrap();
     let mut paths = segments.map(|entry| entry.unwrap().path());
     let segment = paths.find(|path| path.extension().is_some_and(|it| it == "log")).unwrap();
@@ -174,7 +162,7 @@ fn a_worker_runs_as_the_first_process_without_proc_or_dev() {
     }
 
     let _node = start_founder(&cluster, contained().arg(DCHAN)).ready();
-    ok(&cluster, "push mails --replicated", "job\n");
+    ok(&cluster, "push mails", "job\n");
 
     // The worker is found through PATH.
     let directory = Path::new(DCHAN).parent().unwrap().display();
@@ -194,7 +182,7 @@ fn the_command_runs_through_the_dynamic_loader() {
 
     let cluster = Cluster::of::<1>();
     let _node = start_founder(&cluster, Command::new(loader).arg(DCHAN)).ready();
-    ok(&cluster, "push mails --replicated", "job\n");
+    ok(&cluster, "push mails", "job\n");
 
     let mut command = Command::new(loader);
     command.args([DCHAN, "work", "mails", "--peers", &cluster.founder, "--", "echo", "got {}"]);
@@ -211,8 +199,8 @@ fn a_salvage_renames_no_directory_with_an_open_file() {
         return;
     };
     let node = cluster.node(0).ready();
-    ok(&cluster, "push mails --replicated", "first\n");
-    ok(&cluster, "push mails --replicated", "damaged\n");
+    ok(&cluster, "push mails", "first\n");
+    ok(&cluster, "push mails", "damaged\n");
     stop(node);
 
     for entry in fs::read_dir(cluster.data(0).join("replicated/copy")).unwrap() {

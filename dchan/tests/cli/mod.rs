@@ -27,6 +27,8 @@ mod deploy_files;
 mod disks;
 #[cfg(unix)]
 mod done;
+#[cfg(unix)]
+mod fields;
 mod files;
 #[cfg(unix)]
 mod headers;
@@ -63,20 +65,6 @@ mod process;
 #[cfg(target_os = "linux")]
 mod progress;
 #[cfg(unix)]
-mod promised_v0_1;
-#[cfg(unix)]
-mod promised_v0_2;
-#[cfg(unix)]
-mod promised_v0_3;
-#[cfg(unix)]
-mod promised_v0_4;
-#[cfg(unix)]
-mod promised_v0_5;
-#[cfg(unix)]
-mod promised_v0_6;
-#[cfg(unix)]
-mod promised_v0_7;
-#[cfg(unix)]
 mod queue_files;
 #[cfg(unix)]
 mod queues;
@@ -90,6 +78,8 @@ mod selections;
 mod starts;
 #[cfg(unix)]
 mod stopping;
+#[cfg(unix)]
+mod stored_exports;
 mod subjects;
 #[cfg(unix)]
 mod timeouts;

@@ -1,6 +1,6 @@
 //! `dchan outbox`.
 
-use std::process::Stdio;
+use std::{net::TcpListener, process::Stdio};
 
 use dchan::Outbox;
 
@@ -50,6 +50,20 @@ async fn a_relay_that_is_killed_between_its_push_and_its_deletion_adds_no_job_tw
 
     second.signal("-TERM");
     second.ends_with(0);
+}
+
+#[test]
+fn a_relay_is_ready_and_stops_although_its_database_never_answers() {
+    let (cluster, _node) = one();
+    let database = TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = format!("postgres://shop:secret@{}/shop", database.local_addr().unwrap());
+
+    let mut command = cluster.program();
+    command.args(["outbox", "--peers", &cluster.founder, "--poll", "1s"]);
+    command.env("DCHAN_OUTBOX_URL", url);
+    let mut relay = cluster.spawn_with(&mut command, Stdio::null(), Stdio::null()).ready();
+    relay.signal("-TERM");
+    relay.ends_with(0);
 }
 
 #[test]

@@ -22,7 +22,7 @@ fn stop(mut node: Process) {
 /// Returns a cluster whose only founder has a job in the queue `mails`, and is stopped.
 fn stopped() -> Cluster {
     let (cluster, node) = one();
-    ok(&cluster, "push mails --replicated", "a\n");
+    ok(&cluster, "push mails", "a\n");
     stop(node);
     cluster
 }
@@ -76,18 +76,12 @@ fn a_new_directory_is_its_owners_alone_and_an_old_one_keeps_its_mode() {
     fs::set_permissions(&data, Permissions::from_mode(0o755)).unwrap();
 
     let _node = cluster.node(0).ready();
-    ok(&cluster, "push mails --replicated", "a\n");
-    ok(&cluster, "push local", "a\n");
+    ok(&cluster, "push mails", "a\n");
     ok(&cluster, &format!("push own --data {}", cluster.path("new/data").display()), "a\n");
     ok(&cluster, &format!("backup {}", cluster.path("backup").display()), "");
 
     assert_eq!(mode(&data), 0o755);
-    for dir in [
-        data.join("replicated"),
-        data.join("queues"),
-        cluster.path("new"),
-        cluster.path("new/data"),
-    ] {
+    for dir in [data.join("replicated"), cluster.path("new"), cluster.path("new/data")] {
         assert_eq!(mode(&dir), 0o700, "{dir:?}");
     }
     assert_eq!(mode(&cluster.path("backup")), 0o600);

@@ -136,6 +136,22 @@ impl Cluster {
         cluster
     }
 
+    /// Like [`start`](Self::start), but the founder has a data directory, and so can store queues.
+    pub(crate) fn start_with_data() -> Self {
+        let mut cluster = Self::of::<1>();
+        cluster.options = vec!["--cluster".into(), "test".into()];
+        cluster.start_founder_with_data();
+        cluster
+    }
+
+    /// Starts the founder of [`start_with_data`](Self::start_with_data). It may have run before.
+    pub(crate) fn start_founder_with_data(&mut self) {
+        let data = self.data(0);
+        let args = ["node", "--data", data.to_str().unwrap()];
+        let node = self.run_at(&self.founder, &args, Stdio::null(), Stdio::null());
+        self.node = Some(node.ready());
+    }
+
     /// Starts a founder as a plain node with a data directory.
     pub(crate) fn node(&self, at: usize) -> Process {
         self.spawn_with(self.program().args(self.args(at, &["node"])), Stdio::null(), Stdio::null())

@@ -52,30 +52,31 @@ fn salvage(cluster: &Cluster, dir: &Path) -> (i32, String) {
 }
 
 #[test]
-fn a_queue_that_does_not_open_is_salvaged_while_its_node_runs() {
+fn a_salvage_names_the_export_for_local_queues_and_leaves_them_alone() {
+    const STEP: &str = "`dchan jobs NAME --export --from DIR`";
     let cluster = Cluster::of::<1>();
-    let (data, queue) = (cluster.data(0), cluster.data(0).join("queues/jobs"));
-    let node = founder(&cluster, &data);
-    push(&cluster, "job 1\njob 2 is damaged\njob 3\n").ends_with(0);
-    let (code, said) = salvage(&cluster, &data);
-    assert!(code == 3 && said.contains(&format!("open in process {}", node.child.id())), "{said}");
-    drop(node);
-    assert_eq!(salvage(&cluster, &data), (0, format!("{}: intact\n", queue.display())));
-    assert_eq!(salvage(&cluster, &cluster.path("home")).0, 2);
+    let data = cluster.data(0);
+    drop(founder(&cluster, &data));
+    assert_eq!(salvage(&cluster, &data), (0, format!("{}: there are no queues\n", data.display())));
 
-    let segment = queue.join("0000000001.log");
-    let mut bytes = fs::read(&segment).unwrap();
-    let at = bytes.windows(7).position(|found| found == b"damaged").unwrap();
-    bytes[at..at + 7].fill(0);
-    fs::write(&segment, &bytes).unwrap();
     let node = founder(&cluster, &data);
-    let advice = format!("`dchan salvage {}`", queue.display());
-    until("it names the command", || node.stderr().contains(&advice));
-    let (code, said) = salvage(&cluster, &queue);
-    assert!(code == 1 && said.contains("jobs=2 lost=1 "), "{said}");
-    assert!(fs::read(data.join("damaged/1/queues/jobs/0000000001.log")).unwrap() == bytes);
-    push(&cluster, "job 4\n").ends_with(0);
-    assert_eq!(work(&cluster, 3), ["job 1", "job 3", "job 4"]);
+    push(&cluster, "job\n").ends_with(0);
+    drop(node);
+
+    // The second directory is that of a node that was no founder.
+    let other = cluster.path("other");
+    for (data, code_for_all) in [(&data, 0), (&other, 2)] {
+        let queue = data.join("queues/mails");
+        let segment = queue.join("0000000001.log");
+        fs::create_dir_all(&queue).unwrap();
+        fs::write(&segment, "damaged").unwrap();
+
+        let (code, said) = salvage(&cluster, &queue);
+        assert!(code == 2 && said.contains(STEP), "{code}: {said}");
+        let (code, said) = salvage(&cluster, data);
+        assert!(code == code_for_all && said.contains(STEP), "{code}: {said}");
+        assert_eq!(fs::read_to_string(segment).unwrap(), "damaged");
+    }
 }
 
 #[cfg(target_os = "linux")]
@@ -116,22 +117,24 @@ mod small_disk {
             .start()
             .await
             .unwrap();
-        let (jobs, mut pushed) = (node.local_queue::<String>("jobs").await.unwrap(), 0);
+        let jobs = node.jobs::<String>("jobs").await.unwrap();
+
+        let mut pushed = 0;
         for len in [200_000, 10_000, 1000] {
             let refusal = loop {
                 match jobs.push("x".repeat(len)).await {
                     Ok(_) => pushed += 1,
-                    Err(error) => break error.to_string(),
+                    Err(error) => break error,
                 }
             };
-            assert!(refusal.contains("the last 4.0 MiB are reserved"), "{refusal}");
+            assert!(matches!(refusal, PushError::Disk { .. }), "{refusal}");
         }
         node.shutdown().await.unwrap();
         pushed
     }
 
     #[tokio::test]
-    async fn a_replicated_queue_names_the_disks_that_another_program_has_filled() {
+    async fn a_queue_names_the_disks_that_another_program_has_filled() {
         let cluster = Cluster::of::<3>();
         let Some((_holder, disk)) = mount(&cluster.path("disk"), 56) else {
             return not_tested("mounting is not permitted here");
@@ -167,7 +170,7 @@ mod small_disk {
     #[test]
     fn a_founder_whose_disk_a_queue_has_filled_restarts_and_is_drained() {
         let cluster = Cluster::of::<1>();
-        let Some((_holder, data)) = mount(&cluster.data(0), 16) else {
+        let Some((_holder, data)) = mount(&cluster.data(0), 32) else {
             return not_tested(
                 "mounting is not permitted here: the reserve is tested only on a disk in memory",
             );

@@ -1,18 +1,12 @@
-//! Jobs that wait on the disk of a node: `push`, `jobs` and `work`.
+//! Jobs that wait in a queue: `push`, `jobs` and `work`.
 
 use std::{fs, io::Write, process::Stdio};
 
 use crate::cli::{
-    process::{Cluster, Process, soon, until},
+    process::{Cluster, soon, until},
+    replicated::run,
     work::{first_line, work_script},
 };
-
-/// Starts a node that keeps queues. It may have run before.
-fn keeper(cluster: &Cluster) -> Process {
-    let data = cluster.path("data");
-    let node = ["node", "--data", data.to_str().unwrap()];
-    cluster.run(&node, Stdio::null(), Stdio::null()).ready()
-}
 
 /// Pushes these lines, and returns the end of what it says.
 fn push(cluster: &Cluster, options: &[&str], jobs: &[u8]) -> String {
@@ -45,9 +39,8 @@ fn counts(cluster: &Cluster) -> [u64; 4] {
 }
 
 #[test]
-fn jobs_outlive_the_one_who_pushed_them_and_the_node_that_keeps_them() {
-    let cluster = Cluster::start();
-    let mut node = keeper(&cluster);
+fn jobs_outlive_the_one_who_pushed_them_and_the_process_of_their_founder() {
+    let mut cluster = Cluster::start_with_data();
     assert_eq!(push(&cluster, &[], b"one\ntwo\n"), "pushed=2 known=0 returned=0");
     assert_eq!(
         push(&cluster, &["--unique", "key", "--after", "1h"], b"later"),
@@ -55,9 +48,8 @@ fn jobs_outlive_the_one_who_pushed_them_and_the_node_that_keeps_them() {
     );
     assert_eq!(push(&cluster, &["--unique", "key"], b"again"), "pushed=0 known=1 returned=0");
     assert_eq!(counts(&cluster), [2, 1, 0, 0]);
-    node.signal("-KILL");
-    node.wait();
-    let _node = keeper(&cluster);
+    cluster.kill_founder();
+    cluster.start_founder_with_data();
     let mut work = work_script(&cluster, &[], "echo \"$1 $DCHAN_ATTEMPT\"");
     assert_eq!([first_line(&mut work), first_line(&mut work)], ["one 1\n", "two 1\n"]);
     until("both are done", || counts(&cluster) == [0, 1, 0, 0]);
@@ -65,8 +57,7 @@ fn jobs_outlive_the_one_who_pushed_them_and_the_node_that_keeps_them() {
 
 #[test]
 fn what_has_failed_is_shown_and_can_be_tried_again() {
-    let cluster = Cluster::start();
-    let _node = keeper(&cluster);
+    let cluster = Cluster::start_with_data();
     push(&cluster, &["--attempts", "1"], b"a\x1b[2J\xff");
     assert_eq!(jobs(&cluster, &["jobs", "--pause"]), "paused\n");
     let mut work =
@@ -97,8 +88,7 @@ fn a_program_gets_json_as_a_value_of_its_type() {
         to: String,
     }
 
-    let cluster = Cluster::start();
-    let _node = keeper(&cluster);
+    let cluster = Cluster::start_with_data();
     assert_eq!(push(&cluster, &["--json"], br#"{"to": "ann"}"#), "pushed=1 known=0 returned=0");
     assert!(jobs(&cluster, &["jobs"]).contains(r#"'{"to":"ann"}'"#));
     let runtime = tokio::runtime::Runtime::new().unwrap();
@@ -115,20 +105,21 @@ fn a_program_gets_json_as_a_value_of_its_type() {
 }
 
 #[test]
-fn without_a_node_that_keeps_queues_push_says_what_to_start() {
+fn without_a_data_directory_on_the_founder_push_says_what_to_start() {
     let cluster = Cluster::start();
-    let mut push = cluster.run(&["push", "jobs"], Stdio::piped(), Stdio::null());
-    push.child.stdin.take().unwrap().write_all(b"one").unwrap();
-    push.ends_with(4);
-    assert!(push.stderr().contains("no node keeps queues"), "{}", push.stderr());
-    assert!(push.stderr().contains("not in the queue: line 1, all after line 1\n"));
-    assert_eq!(jobs(&cluster, &[]), "No node has a queue.\n");
+
+    // A push that has waited for a leader in vain would end with 4.
+    let pushed = run(&cluster, "push jobs", "one\n");
+    assert_eq!(pushed.code, 3, "{pushed:?}");
+    for word in [cluster.founder.as_str(), "data directory", "--data"] {
+        assert!(pushed.err.contains(word), "{word}: {pushed:?}");
+    }
+    assert_eq!(jobs(&cluster, &[]), "There is no queue.\n");
 }
 
 #[test]
 fn lines_are_queued_in_their_order_and_can_be_discarded_together() {
-    let cluster = Cluster::start();
-    let _node = keeper(&cluster);
+    let cluster = Cluster::start_with_data();
     let lines: Vec<String> = (0..1000).map(|line| line.to_string()).collect();
     push(&cluster, &[], lines.join("\n").as_bytes());
     let listed = jobs(&cluster, &["jobs", "--count", "1000", "--json"]);
@@ -140,14 +131,13 @@ fn lines_are_queued_in_their_order_and_can_be_discarded_together() {
     push(&cluster, &["--after", "1h"], b"later");
     assert_eq!(jobs(&cluster, &["jobs", "--discard", "waiting"]), "999 jobs discarded\n");
     assert_eq!(jobs(&cluster, &["jobs", "--delete"]), "queue deleted, 1 job discarded\n");
-    assert_eq!(jobs(&cluster, &[]), "No node has a queue.\n");
+    assert_eq!(jobs(&cluster, &[]), "There is no queue.\n");
 }
 
 #[test]
 fn push_warns_of_what_it_does_to_other_jobs_and_of_a_failed_job_with_its_key() {
-    let cluster = Cluster::start();
-    let _node = keeper(&cluster);
-    let said = push_saying(&cluster, &["--local", "--attempts", "3", "--unique", "key"], b"monday");
+    let cluster = Cluster::start_with_data();
+    let said = push_saying(&cluster, &["--attempts", "3", "--unique", "key"], b"monday");
     assert!(!said.contains("WARN"), "{said}");
     let said = push_saying(&cluster, &["--attempts", "1"], b"other");
     assert!(said.contains("from 3 to 1, also for the 1 job in it"), "{said}");
@@ -161,19 +151,17 @@ fn push_warns_of_what_it_does_to_other_jobs_and_of_a_failed_job_with_its_key() {
 }
 
 #[test]
-fn a_keeper_that_is_silent_is_named() {
-    let cluster = Cluster::start();
-    let node = keeper(&cluster);
-    push(&cluster, &[], b"one");
-    let all: serde_json::Value = serde_json::from_str(&jobs(&cluster, &["--json"])).unwrap();
-    node.signal("-STOP");
-    let mut pause = cluster.run(&["jobs", "jobs", "--pause"], Stdio::null(), Stdio::null());
-    // On a busy machine, the keeper may have left the view before the command asks.
-    match pause.wait().code() {
-        Some(1) => assert!(pause.stderr().contains("no node has a queue"), "{}", pause.stderr()),
-        code => {
-            let named = format!("node {} did not answer", all[0]["addr"].as_str().unwrap());
-            assert!(code == Some(4) && pause.stderr().contains(&named), "{}", pause.stderr());
-        }
+fn the_options_that_chose_a_replicated_queue_are_accepted_but_not_shown() {
+    let cluster = Cluster::start_with_data();
+    assert_eq!(jobs(&cluster, &["jobs", "--replicate"]), "the queue exists\n");
+    assert_eq!(counts(&cluster), [0; 4]);
+
+    assert_eq!(push(&cluster, &["--replicated"], b"one"), "pushed=1 known=0 returned=0");
+    assert_eq!(jobs(&cluster, &["jobs", "--replicate"]), "the queue exists\n");
+    assert_eq!(counts(&cluster), [1, 0, 0, 0]);
+
+    for command in ["push", "jobs"] {
+        let help = run(&cluster, &format!("{command} --help"), "").out;
+        assert!(help.contains("--timeout") && !help.contains("--replicate"), "{help}");
     }
 }

@@ -1,4 +1,4 @@
-//! Replicated queues as operators use them: pushes, changes, monitoring, changes of founders, export and import.
+//! Queues as operators use them: pushes, changes, monitoring, changes of founders, export and import.
 
 use std::{
     collections::BTreeSet,
@@ -73,19 +73,41 @@ pub(super) fn leader(cluster: &Cluster) -> usize {
 }
 
 #[test]
-fn a_queue_is_replicated_listed_once_and_changed() {
+fn a_plain_push_is_in_the_backup_and_outlasts_the_disk_of_the_leader() {
+    let (cluster, mut nodes) = three();
+    let numbers: BTreeSet<_> = (1..=100).map(|number| format!("{number}\n")).collect();
+    ok(&cluster, "push mails", &numbers.iter().cloned().collect::<String>());
+
+    let backup = cluster.path("backup").display().to_string();
+    ok(&cluster, &format!("backup {backup}"), "");
+    let exported = ok(&cluster, &format!("jobs mails --export --from {backup}"), "");
+    assert_eq!(exported.out.lines().count(), 100);
+
+    let lost = leader(&cluster);
+    nodes[lost].kill();
+    fs::remove_dir_all(cluster.data(lost)).unwrap();
+    let _replacement = cluster.node(lost).ready();
+
+    let done = cluster.path("done");
+    let _worker =
+        work(&cluster, &["mails", "--", "echo", "{}"], File::create(&done).unwrap().into());
+    until("all jobs have run", || {
+        let text = fs::read_to_string(&done).unwrap();
+        text.split_inclusive('\n').map(String::from).collect::<BTreeSet<_>>() == numbers
+    });
+}
+
+#[test]
+fn a_queue_is_listed_once_and_changed() {
     let (cluster, _nodes) = three();
     ok(&cluster, "push mails", "a\na\n");
-    let top = json(&cluster, "top --json");
-    assert_eq!(each(&top["hints"], "kind"), json!(["one-disk"]));
-    assert_eq!(ok(&cluster, "jobs mails --replicate", "").out, "replicated, 2 jobs moved\n");
-    let pushed = ok(&cluster, "push mails --replicated --unique k --after 1h", "c\nd\n");
+    let pushed = ok(&cluster, "push mails --unique k --after 1h", "c\nd\n");
     assert!(pushed.err.contains("pushed=1 known=1"), "{pushed:?}");
     ok(&cluster, "jobs mails --pause", "");
 
     let queues = json(&cluster, "jobs --json");
     for (field, value) in
-        [("replicated", json!([true])), ("paused", json!([true])), ("waiting", json!([2]))]
+        [("queue", json!(["mails"])), ("paused", json!([true])), ("waiting", json!([2]))]
     {
         assert_eq!(each(&queues, field), value, "{queues}");
     }
@@ -106,8 +128,7 @@ fn pushes_and_workers_outlive_the_leader_and_nothing_is_claimed_without_a_majori
     let done = cluster.path("done");
     let _worker =
         work(&cluster, &["numbers", "--", "echo", "{}"], File::create(&done).unwrap().into());
-    let mut pusher =
-        cluster.run(&["push", "numbers", "--replicated"], Stdio::piped(), Stdio::null());
+    let mut pusher = cluster.run(&["push", "numbers"], Stdio::piped(), Stdio::null());
     let mut input = pusher.child.stdin.take().unwrap();
     let mut push = |numbers: std::ops::Range<u32>| {
         numbers.for_each(|number| writeln!(input, "{number}").unwrap())
@@ -159,7 +180,7 @@ fn pushes_and_workers_outlive_the_leader_and_nothing_is_claimed_without_a_majori
 #[test]
 fn a_leader_without_a_majority_names_the_copies_that_it_waits_for() {
     let (cluster, mut nodes) = three();
-    ok(&cluster, "push mails --replicated", "a\n");
+    ok(&cluster, "push mails", "a\n");
     let survivor = leader(&cluster);
     let others = [(survivor + 1) % 3, (survivor + 2) % 3];
     others.into_iter().for_each(|at| nodes[at].kill());
@@ -175,7 +196,7 @@ fn a_leader_without_a_majority_names_the_copies_that_it_waits_for() {
 #[test]
 fn jobs_of_a_leader_without_a_majority_do_not_count_as_messages_in_memory() {
     let (cluster, mut nodes) = three();
-    ok(&cluster, "push mails --replicated", "a\nb\n");
+    ok(&cluster, "push mails", "a\nb\n");
     let survivor = leader(&cluster);
     (1..3).for_each(|offset| nodes[(survivor + offset) % 3].kill());
     // This fails only after the leader's lease has ended, so that `top` gets no report of the queue.
@@ -190,7 +211,7 @@ fn jobs_of_a_leader_without_a_majority_do_not_count_as_messages_in_memory() {
 #[test]
 fn a_change_of_founders_waits_for_the_queues() {
     let (mut cluster, mut old) = one();
-    ok(&cluster, "push mails --replicated", "a\n");
+    ok(&cluster, "push mails", "a\n");
     let join = |options: &[&str]| {
         let node = cluster
             .run(&[&["node"], options].concat(), Stdio::null(), Stdio::null())
@@ -223,15 +244,15 @@ fn a_change_of_founders_waits_for_the_queues() {
 #[test]
 fn jobs_in_all_states_are_exported_and_imported_once() {
     let (cluster, _node) = one();
-    ok(&cluster, "push own --attempts 1 --header shop=eu", "bad\n");
-    let worker = work(&cluster, &["own", "--", "false"], Stdio::null());
+    ok(&cluster, "push old --attempts 1 --header shop=eu", "bad\n");
+    let worker = work(&cluster, &["old", "--", "false"], Stdio::null());
     until("the job has failed", || json(&cluster, "jobs --json")[0]["failed"] == 1);
     drop(worker);
-    ok(&cluster, "jobs own --pause", "");
-    ok(&cluster, "push own --after 1h --unique k --json", "{\"to\": [1, 2.5]}\n");
+    ok(&cluster, "jobs old --pause", "");
+    ok(&cluster, "push old --after 1h --unique k --json", "{\"to\": [1, 2.5]}\n");
     let numbers: String = (0..300).map(|number| format!("{number}\n")).collect();
-    ok(&cluster, "push own", &format!("{}\n{numbers}", "ä".repeat(300_000)));
-    let exported = ok(&cluster, "jobs own --export", "").out;
+    ok(&cluster, "push old", &format!("{}\n{numbers}", "ä".repeat(300_000)));
+    let exported = ok(&cluster, "jobs old --export", "").out;
 
     assert!(ok(&cluster, "push new --import", &exported).err.contains("pushed=303 known=0"));
     assert!(ok(&cluster, "push new --import", &exported).err.contains("pushed=0 known=303"));
@@ -260,20 +281,17 @@ fn jobs_in_all_states_are_exported_and_imported_once() {
 #[test]
 fn a_remembered_id_is_not_pushed_again() {
     let (cluster, _node) = one();
-    let push = "push mails --replicated --id 67e55044-10b1-426f-9247-bb680e5fe0c8 --remember 1h";
+    let push = "push mails --id 67e55044-10b1-426f-9247-bb680e5fe0c8 --remember 1h";
     assert!(ok(&cluster, push, "a\n").err.contains("pushed=1"));
     ok(&cluster, "jobs mails --discard all", "");
     assert!(ok(&cluster, push, "a\n").err.contains("pushed=0 known=1"));
-    for wrong in [push.replace(" --replicated", ""), "push mails --replicated --remember 1h".into()]
-    {
-        assert_eq!(run(&cluster, &wrong, "").code, 2, "{wrong}");
-    }
+    assert_eq!(run(&cluster, "push mails --remember 1h", "").code, 2);
 }
 
 #[test]
 fn an_export_from_files_has_no_cancelled_job_and_repeats_no_last_attempt() {
     let (cluster, node) = one();
-    ok(&cluster, "push q --replicated --attempts 1", "a\nb\n");
+    ok(&cluster, "push q --attempts 1", "a\nb\n");
     let script = "sleep 600";
     let worker = work(&cluster, &["q", "--at-once", "2", "--", "sh", "-c", script], Stdio::null());
     let running = || each(&json(&cluster, "jobs q --state running --json"), "id");
@@ -292,7 +310,7 @@ fn an_export_from_files_has_no_cancelled_job_and_repeats_no_last_attempt() {
 #[test]
 fn a_survivor_is_exported_and_recovered_with_its_jobs() {
     let (cluster, nodes) = three();
-    ok(&cluster, "push mails --replicated", "a\nb\n");
+    ok(&cluster, "push mails", "a\nb\n");
     let (exported, survivor) = (ok(&cluster, "jobs mails --export", "").out, leader(&cluster));
     let data = cluster.data(survivor);
     let from_files =
@@ -311,10 +329,7 @@ fn a_survivor_is_exported_and_recovered_with_its_jobs() {
         .output()
         .unwrap();
     let said = String::from_utf8(recovered.stdout).unwrap();
-    assert!(
-        said.contains("replicated queues  epoch 0, term") && said.contains("Later pushes are lost"),
-        "{said}"
-    );
+    assert!(said.contains("epoch 0, term") && said.contains("Later pushes are lost"), "{said}");
     let _survivor = cluster.node(survivor).ready();
     assert_eq!(ok(&cluster, "jobs mails --export", "").out, exported);
 }
@@ -322,8 +337,8 @@ fn a_survivor_is_exported_and_recovered_with_its_jobs() {
 #[test]
 fn the_damaged_copy_of_a_sole_founder_is_reported_and_salvaged() {
     let (cluster, mut node) = one();
-    ok(&cluster, "push mails --replicated", "first\n");
-    ok(&cluster, "push mails --replicated", "damaged\n");
+    ok(&cluster, "push mails", "first\n");
+    ok(&cluster, "push mails", "damaged\n");
     let salvage = || cluster.program().arg("salvage").arg(cluster.data(0)).output().unwrap();
     assert_eq!(salvage().status.code(), Some(3), "the node is running");
     node.signal("-TERM");
@@ -351,7 +366,7 @@ fn the_damaged_copy_of_a_sole_founder_is_reported_and_salvaged() {
 #[test]
 fn a_recovery_ends_the_outage_of_founders_that_have_lost_their_replicas() {
     let (cluster, nodes) = three();
-    ok(&cluster, "push mails --replicated --after 1h", "kept\n");
+    ok(&cluster, "push mails --after 1h", "kept\n");
     until("all replicas have it", || {
         each(&json(&cluster, "top --json")["copies"], "state")
             == json!(["in-step", "in-step", "in-step"])
@@ -380,7 +395,7 @@ fn a_recovery_ends_the_outage_of_founders_that_have_lost_their_replicas() {
 #[test]
 fn a_change_of_founders_that_the_queues_cannot_follow_is_not_reported_as_done() {
     let (cluster, mut nodes) = three();
-    ok(&cluster, "push mails --replicated", "a\n");
+    ok(&cluster, "push mails", "a\n");
     // The third founder keeps its vote in the membership, but cannot create a copy.
     nodes[2].kill();
     fs::remove_dir_all(cluster.data(2).join("replicated")).unwrap();
@@ -394,7 +409,7 @@ fn a_change_of_founders_that_the_queues_cannot_follow_is_not_reported_as_done() 
 #[test]
 fn as_many_jobs_are_listed_as_are_asked_for() {
     let (cluster, _node) = one();
-    ok(&cluster, "push q --replicated", &"a\n".repeat(1500));
+    ok(&cluster, "push q", &"a\n".repeat(1500));
     assert_eq!(json(&cluster, "jobs q --json --count 1200").as_array().unwrap().len(), 1200);
 }
 
@@ -402,8 +417,8 @@ fn as_many_jobs_are_listed_as_are_asked_for() {
 fn options_that_can_hardly_be_meant_get_a_warning() {
     let (cluster, _node) = one();
     for (args, warning) in [
-        ("push q --replicated --unique=", "the unique key is empty"),
-        ("push q --replicated --after 1h --expires-after 1m", "expires before its delay ends"),
+        ("push q --unique=", "the unique key is empty"),
+        ("push q --after 1h --expires-after 1m", "expires before its delay ends"),
     ] {
         let ended = ok(&cluster, args, "a\n");
         assert!(ended.err.contains(warning), "{ended:?}");
@@ -413,7 +428,7 @@ fn options_that_can_hardly_be_meant_get_a_warning() {
 #[test]
 fn the_founder_that_a_rolled_back_majority_contradicts_rejoins_and_keeps_the_lost_jobs() {
     let (cluster, nodes) = three();
-    ok(&cluster, "push q --replicated", "first\n");
+    ok(&cluster, "push q", "first\n");
     let backup = |at: usize| cluster.path(&format!("backup-{at}"));
     for at in [1, 2] {
         nodes[at].signal("-STOP");
@@ -425,7 +440,7 @@ fn the_founder_that_a_rolled_back_majority_contradicts_rejoins_and_keeps_the_los
         assert!(copied.unwrap().success());
     }
     for _ in 0..5 {
-        ok(&cluster, "push lost --replicated", "job\n");
+        ok(&cluster, "push lost", "job\n");
     }
     until("all copies have them", || {
         each(&json(&cluster, "top --json")["copies"], "state")
@@ -437,7 +452,7 @@ fn the_founder_that_a_rolled_back_majority_contradicts_rejoins_and_keeps_the_los
         fs::rename(backup(at), cluster.data(at)).unwrap();
     }
     let [_second, third] = [1, 2].map(|at| cluster.node(at)).map(Process::ready);
-    until("a push", || run(&cluster, "push q --replicated", "later\n").code == 0);
+    until("a push", || run(&cluster, "push q", "later\n").code == 0);
 
     let aside = cluster.data(0).join("replicated/diverged-1").display().to_string();
     let rejoin = || {
@@ -454,7 +469,7 @@ fn the_founder_that_a_rolled_back_majority_contradicts_rejoins_and_keeps_the_los
     drop(rejoin());
     let _first = rejoin();
     drop(third);
-    until("it votes", || run(&cluster, "push q --replicated", "last\n").code == 0);
+    until("it votes", || run(&cluster, "push q", "last\n").code == 0);
     let exported = ok(&cluster, &format!("jobs lost --export --from {aside}"), "");
     assert_eq!(exported.out.lines().count(), 5);
 }
@@ -462,7 +477,7 @@ fn the_founder_that_a_rolled_back_majority_contradicts_rejoins_and_keeps_the_los
 #[test]
 fn one_job_is_shown_with_its_error_as_lines() {
     let (cluster, _node) = one();
-    ok(&cluster, "push q --replicated --attempts 1 --group acme --header shop=eu", "a\u{1b}[2Jb\n");
+    ok(&cluster, "push q --attempts 1 --group acme --header shop=eu", "a\u{1b}[2Jb\n");
     let id = json(&cluster, "jobs q --json")[0]["id"].as_str().unwrap().to_owned();
     let script = "echo first >&2; echo second >&2; exit 1";
     let _worker = work(&cluster, &["q", "--", "sh", "-c", script], Stdio::null());
@@ -483,7 +498,7 @@ fn one_job_is_shown_with_its_error_as_lines() {
 fn an_interrupted_export_says_that_it_is_incomplete() {
     let (cluster, _node) = one();
     // The second job does not fit into the pipe.
-    ok(&cluster, "push q --replicated", &format!("a\n{}\n", "b".repeat(2_000_000)));
+    ok(&cluster, "push q", &format!("a\n{}\n", "b".repeat(2_000_000)));
     let mut export = cluster.run(&["jobs", "q", "--export"], Stdio::null(), Stdio::piped());
     let mut stdout = export.child.stdout.take().unwrap();
     std::io::Read::read_exact(&mut stdout, &mut [0]).unwrap();
@@ -495,7 +510,7 @@ fn an_interrupted_export_says_that_it_is_incomplete() {
 #[test]
 fn a_line_that_is_too_long_for_a_job_is_refused_with_the_limit() {
     let (cluster, _node) = one();
-    let ended = run(&cluster, "push q --replicated", &("x".repeat(64 << 20) + "\nshort\n"));
+    let ended = run(&cluster, "push q", &("x".repeat(64 << 20) + "\nshort\n"));
     let refusal = "line 1 is too long: expected a job of less than 64 MiB";
     assert!(ended.code == 1 && ended.err.contains(refusal), "{ended:?}");
     assert_eq!(each(&json(&cluster, "jobs --json"), "waiting"), json!([1]));

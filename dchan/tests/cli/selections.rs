@@ -40,9 +40,9 @@ fn count(cluster: &Cluster, state: &str) -> u64 {
 #[test]
 fn actions_change_only_what_is_selected_and_the_leader_logs_who_asked() {
     let (cluster, node) = one();
-    ok(&cluster, "push q --replicated --job-attempts 1", "503-a\n404-b\n503-c\n");
-    ok(&cluster, "push q --replicated --retry-after 1h..1h", "503-d\n");
-    ok(&cluster, "push q --replicated --after 7d --group g", "503-e\n");
+    ok(&cluster, "push q --job-attempts 1", "503-a\n404-b\n503-c\n");
+    ok(&cluster, "push q --retry-after 1h..1h", "503-d\n");
+    ok(&cluster, "push q --after 7d --group g", "503-e\n");
     let _worker = work(&cluster, &["q", "--", "sh", "-c", "cat >&2; exit 1"], Stdio::null());
     until("all have failed", || count(&cluster, "failed") == 3 && count(&cluster, "delayed") == 2);
     jobs(&cluster, "--pause");
@@ -83,7 +83,7 @@ fn actions_change_only_what_is_selected_and_the_leader_logs_who_asked() {
     until("the leader logs it", || node.stderr().contains("queue=\"q\" jobs=3 from=\"ann (127."));
 
     // A leader that is killed in the midst of a large change must have named its node already.
-    ok(&cluster, "push q --replicated", &"row\n".repeat(1100));
+    ok(&cluster, "push q", &"row\n".repeat(1100));
     jobs(&cluster, "--contains row --discard all --name bob");
     until("the leader logs the end", || node.stderr().contains("jobs=1100 from=\"bob"));
     assert!(node.stderr().contains("jobs discarded so far"));
@@ -95,14 +95,14 @@ fn any_text_is_found_and_shown_as_text() {
     let padding = "漢".repeat(100);
     let path = cluster.path("binary");
     fs::write(&path, b"\xff\0\x1b[2J=binary=\xfe").unwrap();
-    ok(&cluster, &format!("push q --replicated --file {}", path.display()), "");
-    ok(&cluster, "push q --replicated --json", "{\"version\": 7}\n{\"version\": 8}\n");
+    ok(&cluster, &format!("push q --file {}", path.display()), "");
+    ok(&cluster, "push q --json", "{\"version\": 7}\n{\"version\": 8}\n");
     ok(
         &cluster,
-        "push q --replicated",
+        "push q",
         &format!("{padding}<b>\"Zoë's\"</b>\n{}=large=\n", padding.repeat(2000)),
     );
-    ok(&cluster, "push q --replicated --unique order-17 --header tenant=acme", "x\n");
+    ok(&cluster, "push q --unique order-17 --header tenant=acme", "x\n");
 
     for text in
         ["=binary=", "\"version\":7", "<b>\"Zoë's\"</b>", "=large=", "order-17", "tenant=acme"]
@@ -124,7 +124,7 @@ fn what_is_shown_of_a_job_can_be_pasted_into_its_search() {
     let (cluster, _node) = one();
     let padding = "x".repeat(90);
     let contents = format!("C:\\new\t{padding}-a.png\nC:\\new\t{padding}-b.png\nother\n");
-    ok(&cluster, "push q --replicated --job-attempts 1", &contents);
+    ok(&cluster, "push q --job-attempts 1", &contents);
     let script = r#"printf 'cannot\topen %s' "$(cut -f2)" >&2; exit 1"#;
     let _worker = work(&cluster, &["q", "--", "sh", "-c", script], Stdio::null());
 
@@ -172,18 +172,18 @@ fn count_with(cluster: &Cluster, option: &str, text: &str) -> u64 {
 #[test]
 fn discarded_jobs_come_back_from_a_backup_as_they_were() {
     let (cluster, node) = one();
-    ok(&cluster, "push q --replicated --job-attempts 1", "lost-failed\n");
-    ok(&cluster, "push q --replicated --retry-after 1h..1h", "lost-retrying\n");
+    ok(&cluster, "push q --job-attempts 1", "lost-failed\n");
+    ok(&cluster, "push q --retry-after 1h..1h", "lost-retrying\n");
     let worker = work(&cluster, &["q", "--", "false"], Stdio::null());
     until("both have failed", || count(&cluster, "failed") == 1 && count(&cluster, "delayed") == 1);
     jobs(&cluster, "--pause");
     drop(worker);
 
     let large = format!("{}lost-large\n", "x".repeat(600_000));
-    ok(&cluster, "push q --replicated", &format!("{large}kept\n"));
+    ok(&cluster, "push q", &format!("{large}kept\n"));
     let options =
         format!("--id {ID} --remember 1h --after 7d --group g --priority low --header a=b");
-    ok(&cluster, &format!("push q --replicated --unique k {options}"), "lost-delayed\n");
+    ok(&cluster, &format!("push q --unique k {options}"), "lost-delayed\n");
     ok(&cluster, &format!("push other --batch {ID}"), "lost-member\n");
     ok(&cluster, &format!("push other --after-batch {ID}"), "follow-up\n");
 
@@ -245,8 +245,7 @@ fn lasting_fields(export: &str) -> Vec<Value> {
 fn no_text_of_a_job_commands_the_terminal_and_its_content_is_not_logged() {
     let (cluster, node) = one();
     let text = String::from_iter(DISRUPTIVE);
-    let push =
-        format!("push q --replicated --id {ID} --group {text} --unique {text} --header h={text}");
+    let push = format!("push q --id {ID} --group {text} --unique {text} --header h={text}");
     ok(&cluster, &push, &format!("secret{text}\n"));
 
     let answer = json!({"id": ID.to_string(), "outcome": "refuse", "reason": text}).to_string();
@@ -278,11 +277,6 @@ fn no_text_of_a_job_commands_the_terminal_and_its_content_is_not_logged() {
 fn a_selection_that_cannot_be_honoured_changes_nothing() {
     let (cluster, _node) = one();
     ok(&cluster, "push q", "a\n");
-    for options in ["--contains a", "--contains a --discard all", "--discard all --dry-run"] {
-        assert_said(&run(&cluster, &format!("jobs q {options}"), ""), 1, "is a local queue");
-    }
-
-    jobs(&cluster, "--replicate");
     for (options, code, error) in [
         ("--contains= --discard all", 2, "is empty"),
         ("--older-than= --discard all", 2, "expected a time"),
@@ -303,8 +297,8 @@ fn a_selection_that_cannot_be_honoured_changes_nothing() {
 #[test]
 fn a_running_job_has_its_worker_and_a_cancelled_batch_names_its_follow_up() {
     let (cluster, _node) = one();
-    ok(&cluster, &format!("push q --replicated --attempts 1 --id {ID}"), "hangs\n");
-    ok(&cluster, &format!("push q --replicated --id {}", JobId(ID.0 + 1)), "hangs too\n");
+    ok(&cluster, &format!("push q --attempts 1 --id {ID}"), "hangs\n");
+    ok(&cluster, &format!("push q --id {}", JobId(ID.0 + 1)), "hangs too\n");
     let worker = work(
         &cluster,
         &["q", "--name", "bob", "--at-once", "2", "--", "sleep", "600"],
@@ -368,8 +362,8 @@ fn the_deletion_of_a_queue_names_the_follow_up_that_it_releases() {
 #[test]
 fn a_short_id_from_a_list_names_the_job_to_change() {
     let (cluster, _node) = one();
-    ok(&cluster, &format!("push q --replicated --after 1h --id {ID}"), "meant\n");
-    ok(&cluster, &format!("push q --replicated --id {}", JobId(ID.0 + 1)), "other\n");
+    ok(&cluster, &format!("push q --after 1h --id {ID}"), "meant\n");
+    ok(&cluster, &format!("push q --id {}", JobId(ID.0 + 1)), "other\n");
 
     assert_said(&run(&cluster, "jobs q --cancel 4f2a9c0000", ""), 1, "several jobs");
     assert_eq!(jobs(&cluster, "--run-now 4f2a9c…07e1").out, "1 job made ready\n");
@@ -381,7 +375,7 @@ fn a_short_id_from_a_list_names_the_job_to_change() {
 fn many_pages_are_exported_and_an_interrupted_action_says_how_far_it_came() {
     const JOBS: u64 = 10_000;
     let (cluster, _node) = one();
-    ok(&cluster, "push q --replicated", &"job\n".repeat(JOBS as usize));
+    ok(&cluster, "push q", &"job\n".repeat(JOBS as usize));
     assert_eq!(jobs(&cluster, "--export").out.lines().count() as u64, JOBS);
 
     let out = cluster.path("changed");

@@ -10,7 +10,7 @@ use crate::cli::{
 #[test]
 fn a_command_that_is_not_done_in_time_ends_with_exit_code_7() {
     let (cluster, _node) = one();
-    ok(&cluster, "push q --replicated --timeout 10m", "a\n");
+    ok(&cluster, "push q --timeout 10m", "a\n");
     let ended = run(&cluster, "send nobody --timeout 1s", "a\n");
     assert!(ended.code == 7 && ended.err.contains("--timeout: not done after 1s"), "{ended:?}");
 

@@ -36,7 +36,12 @@ fn events_reach_each_subscriber_once_and_keep_their_topic() {
         json!([{"pattern": ">", "may_miss": true, "missed": 1}])
     );
 
+    assert_eq!(run(&cluster, "push stats", "c\n").code, 4, "the queue is at its bound");
+    ok(&cluster, "jobs stats --at-most none", "");
+    ok(&cluster, "push stats", "c\n");
+
     ok(&cluster, "jobs stats --unsubscribe >", "");
+    assert_said(&run(&cluster, "jobs stats --unsubscribe >", ""), 1, "has no subscription");
     assert_said(&run(&cluster, &publish, "a\nb\n"), 0, "published=0 known=2");
     assert_said(&run(&cluster, "publish other", "c\n"), 0, "unrouted=1");
 
@@ -85,4 +90,23 @@ fn a_corrected_input_completes_its_batch_and_the_wait_outlives_the_leader() {
     let forget = format!("batch {ID} --forget");
     until("the follow-up is done", || run(&cluster, &forget, "").code == 0);
     assert_said(&run(&cluster, &format!("batch {ID}"), ""), 1, "there is no batch");
+}
+
+#[test]
+fn only_a_batch_that_is_over_is_forgotten() {
+    let (cluster, _node) = one();
+    ok(&cluster, &format!("push rows --batch {ID}"), "a\n");
+    ok(&cluster, &format!("push sums --after-batch {ID}"), "sum\n");
+    assert_eq!(run(&cluster, &format!("batch {ID} --forget"), "").code, 1);
+
+    // A wait succeeds only if all members are done, as they are in an empty batch.
+    let empty = JobId(8);
+    ok(&cluster, "jobs rows --discard waiting", "");
+    assert_said(&run(&cluster, &format!("batch {ID} --wait"), ""), 1, "only 0 of 1 done");
+    ok(&cluster, &format!("push sums --after-batch {empty}"), "sum\n");
+    ok(&cluster, &format!("batch {empty} --wait"), "");
+
+    ok(&cluster, "jobs sums --discard waiting", "");
+    assert_eq!(ok(&cluster, &format!("batch {ID} --forget"), "").out, "forgotten\n");
+    assert_eq!(ok(&cluster, "batch --forget-all", "").out, "1 batch forgotten\n");
 }

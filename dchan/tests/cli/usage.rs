@@ -48,7 +48,7 @@ fn help_tells_of_commands_options_and_exit_codes() {
     let of_serve = ["--at-once", "--time-limit", "{}", "DCHAN_SERVICE"];
     let of_call = ["--within", "--idempotent", "--all", "--null"];
     for (command, more) in [
-        ("node", &["--http", "-v"][..]),
+        ("node", &["--http", "--http-connections", "--verbose"][..]),
         ("recv", &of_recv),
         ("send", &of_send),
         ("work", &of_work),
@@ -80,7 +80,11 @@ fn wrong_usage_is_named() {
         (&["node", "--cluster", "", "--peers", "127.0.0.1:1"], "--cluster"),
         (&["node", "--round-trip", "100"], "--round-trip"),
         (&["push", "q", "--unique", &"k".repeat(4097)], "--unique"),
-        (&["push", "q", "--batch", ID, "--copies", "1"], "--copies"),
+        (&["push", "q", "--local"], "as its own founder"),
+        (&["-v", "push", "q", "--copies", "1"], "Each founder has a copy"),
+        (&["push", "q", "--copies=1"], "Each founder has a copy"),
+        (&["jobs", "--forget", "127.0.0.1:1"], "--export --from DIR"),
+        (&["send", "x", "--local"], "unexpected argument '--local'"),
         (&["push", "q", "--ids", ID, "--id", ID], "--ids"),
         (&["push", "q", "--after-batch", ID, "--after", "1s"], "--after <TIME>"),
         (&["push", "q", "--after-batch", ID], "the input has none"),
@@ -88,6 +92,8 @@ fn wrong_usage_is_named() {
         (&["publish", "t", "--remember", "1h"], "--ids"),
         (&["jobs", "q", "--subscribe", "a.>.b"], "--subscribe"),
         (&["jobs", "q", "--unsubscribe", "a", "--may-miss"], "needs --subscribe"),
+        (&["founders", "replace", "127.0.0.1:1"], "found 1 addresses"),
+        (&["node", "--max-memory", "much"], "expected a size"),
         (&["batch", "--forget"], "<ID>"),
         (&["batch", ID, "--forget-all"], "--forget-all"),
         (&["node", "--listen", "0.0.0.0:0", "--insecure"], "--advertise is missing"),

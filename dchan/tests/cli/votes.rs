@@ -272,7 +272,7 @@ fn a_dry_run_of_a_recovery_shows_when_the_queues_last_changed() {
     let cluster = Cluster::of::<1>();
     let founder = cluster.node(0).ready();
     let began = wall_clock();
-    let mut push = cluster.run(&["push", "jobs", "--replicated"], Stdio::piped(), Stdio::null());
+    let mut push = cluster.run(&["push", "jobs"], Stdio::piped(), Stdio::null());
     push.child.stdin.take().unwrap().write_all(b"job\n").unwrap();
     push.ends_with(0);
     drop(founder);

@@ -36,7 +36,7 @@ fn an_input_waits_for_room_and_keeps_its_order() {
     let _worker =
         work(&cluster, &["rows", "--", "echo", "{}"], File::create(&done).unwrap().into());
 
-    start(&cluster, &["push", "rows", "--replicated", "--wait-for-room"], 20).ends_with(0);
+    start(&cluster, &["push", "rows", "--wait-for-room"], 20).ends_with(0);
     start(&cluster, &["publish", "t", "--wait-for-room"], 20).ends_with(0);
 
     let expected = String::from_iter((1..=20).chain(1..=20).map(|number| format!("{number}\n")));
@@ -49,7 +49,7 @@ fn a_signal_ends_the_wait_and_the_rest_is_named() {
     let (cluster, _node) = one();
     make_bounded_queue(&cluster);
 
-    let mut push = start(&cluster, &["push", "rows", "--replicated", "--wait-for-room"], 5);
+    let mut push = start(&cluster, &["push", "rows", "--wait-for-room"], 5);
     until("the queue is full", || waiting(&cluster) == json!(["1", "2"]));
     push.signal("-INT");
     push.ends_with(1);
@@ -62,7 +62,7 @@ fn a_signal_ends_the_wait_and_the_rest_is_named() {
 #[test]
 fn until_begun_adds_a_job_only_once_the_last_one_has_begun() {
     let (cluster, _node) = one();
-    let push = "push rows --replicated --unique k --until-begun";
+    let push = "push rows --unique k --until-begun";
     assert!(run(&cluster, push, "1\n").err.contains("pushed=1"));
     assert!(run(&cluster, push, "2\n").err.contains("known=1"));
 
