@@ -59,6 +59,8 @@ fn a_salvage_names_the_export_for_local_queues_and_leaves_them_alone() {
     drop(founder(&cluster, &data));
     assert_eq!(salvage(&cluster, &data), (0, format!("{}: there are no queues\n", data.display())));
 
+    assert_eq!(salvage(&cluster, cluster.dir.path()).0, 2);
+
     let node = founder(&cluster, &data);
     push(&cluster, "job\n").ends_with(0);
     drop(node);

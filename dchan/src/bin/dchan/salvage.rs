@@ -1,13 +1,13 @@
 //! `dchan salvage`: rebuilds the damaged replica of the queues in the data directory of a sole founder.
 
 use std::{
-    fs,
     io::{self, ErrorKind},
     path::{Path, PathBuf},
 };
 
 use anyhow::anyhow;
 use dchan::internal::StoppedQueues;
+use dchan_jobs::internal::LocalDir;
 use tokio::task::spawn_blocking;
 use tracing::warn;
 
@@ -30,7 +30,7 @@ Only a sole founder needs this. Any other founder replaces a damaged copy by its
 Exit codes:
   0    the queues can be opened, and all data was readable
   1    the queues can be opened, but some jobs may have been lost or may run again
-  2    usage error: DIR is no data directory, has only local queues of dchan 0.8, or belongs to another user
+  2    usage error: DIR is no data directory, has only local queues of dchan 0.8 or earlier, or belongs to another user
   3    the node is still running
   4    I/O error, or the queues were written by a newer version of dchan
   130  interrupted; run the command again";
@@ -65,33 +65,36 @@ pub(crate) async fn run(args: SalvageArgs, stop: Stop) -> Result<Exit, Failure> 
 /// Finds out what a directory holds, and rebuilds its replica if that is damaged. Blocks.
 fn salvage(data: &Path) -> Result<Report, Failure> {
     let dir = data.display();
-    if StoppedQueues::exist_in(data) {
-        if has_local_queues(data) {
-            warn!(target: TARGET, "{dir} also has local queues, which are not checked. {FOR_LOCAL_QUEUES}");
+    if !data.is_dir() {
+        return Err(Failure::new(Exit::Usage, anyhow!("{dir} is not a directory")));
+    }
+
+    let has_replica = StoppedQueues::exist_in(data);
+    match LocalDir::find(data) {
+        Ok(local_queues) if local_queues.is_empty() => {}
+        Ok(_) if has_replica => {
+            warn!(target: TARGET, "{dir} also has local queues. {FOR_LOCAL_QUEUES}");
         }
+        Ok(_) => {
+            let error = anyhow!("{dir} has only local queues. {FOR_LOCAL_QUEUES}");
+            return Err(Failure::new(Exit::Usage, error));
+        }
+        // That does not keep the replica from being salvaged.
+        Err(error) => {
+            warn!(target: TARGET, "it is unknown whether {dir} has local queues: {error}")
+        }
+    }
+
+    if has_replica {
         return salvage_replica(data);
     }
-
-    if has_local_queues(data) {
-        let error = anyhow!("{dir} has only local queues. {FOR_LOCAL_QUEUES}");
-        return Err(Failure::new(Exit::Usage, error));
-    }
     if !data.join("identity").is_file() {
-        let error = anyhow!("{dir} is not the data directory of a node. {FOR_LOCAL_QUEUES}");
-        return Err(Failure::new(Exit::Usage, error));
+        return Err(Failure::new(
+            Exit::Usage,
+            anyhow!("{dir} is not the data directory of a node"),
+        ));
     }
     Ok(Report { text: format!("{dir}: there are no queues\n"), exit: Exit::Done })
-}
-
-/// Returns whether a data directory has local queues whose jobs have not all moved, or copies of local queues.
-fn has_local_queues(data: &Path) -> bool {
-    ["queues", "queue-copies"]
-        .iter()
-        .any(|name| match fs::read_dir(data.join(name)) {
-            Ok(mut entries) => entries.next().is_some(),
-            // What cannot be listed may have jobs.
-            Err(error) => !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory),
-        })
 }
 
 fn salvage_replica(data: &Path) -> Result<Report, Failure> {
