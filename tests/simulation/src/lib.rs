@@ -21,6 +21,7 @@ mod world;
 pub use coverage::Coverage;
 pub use log::record_log;
 pub use run::{
-    Report, intervene, misbehave, operate, replicate, restore, simulate, stress, take_turns,
+    Report, intervene, migrate, misbehave, operate, replicate, restore, simulate, stress,
+    take_turns,
 };
 pub use sweep::sweep;

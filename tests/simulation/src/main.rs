@@ -10,8 +10,8 @@ use std::{
 
 use clap::{Parser, value_parser};
 use dchan_simulation::{
-    Report, intervene, misbehave, operate, record_log, replicate, restore, simulate, stress, sweep,
-    take_turns,
+    Report, intervene, migrate, misbehave, operate, record_log, replicate, restore, simulate,
+    stress, sweep, take_turns,
 };
 use tokio::time::Instant;
 use tracing::Level;
@@ -51,26 +51,29 @@ struct Args {
     #[arg(long)]
     threads: Option<NonZeroUsize>,
     /// Run in real time on several threads. A failure prints its history, because it does not repeat
-    #[arg(long)]
+    #[arg(long, group = "scenario")]
     stress: bool,
     /// Run only the scenario of an operator who changes the founders and recovers the cluster
-    #[arg(long, conflicts_with = "stress")]
+    #[arg(long, group = "scenario")]
     operator: bool,
     /// Run only the scenario of replicated queues, with all that can happen to the founders
-    #[arg(long, conflicts_with_all = ["stress", "operator"])]
+    #[arg(long, group = "scenario")]
     replicated: bool,
     /// Run only the scenario of founders that are started from copies of their volumes
-    #[arg(long, conflicts_with_all = ["stress", "operator", "replicated"])]
+    #[arg(long, group = "scenario")]
     restores: bool,
     /// Run only the scenario of applications that behave badly
-    #[arg(long, conflicts_with_all = ["stress", "operator", "replicated", "restores"])]
+    #[arg(long, group = "scenario")]
     applications: bool,
     /// Run only the scenario of an operator who changes selections of jobs
-    #[arg(long, conflicts_with_all = ["stress", "operator", "replicated", "restores", "applications"])]
+    #[arg(long, group = "scenario")]
     incidents: bool,
     /// Run only the scenario of many nodes that take turns at one receiver, server and queue
-    #[arg(long, conflicts_with_all = ["stress", "operator", "replicated", "restores", "applications", "incidents"])]
+    #[arg(long, group = "scenario")]
     light_senders: bool,
+    /// Run only the scenario of a node that moves the jobs of a local queue
+    #[arg(long, group = "scenario")]
+    moves: bool,
     /// Print how often each feature, fault and rare outcome was reached
     #[arg(long)]
     coverage: bool,
@@ -86,6 +89,7 @@ impl Args {
             Self { applications: true, .. } => misbehave,
             Self { incidents: true, .. } => intervene,
             Self { light_senders: true, .. } => take_turns,
+            Self { moves: true, .. } => migrate,
             _ => simulate,
         }
     }

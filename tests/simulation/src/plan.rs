@@ -49,13 +49,12 @@ switches! {
         Churn,
         Taps,
         SettleOnNext,
-        Queues,
         Replicated,
         JobIds,
         UniqueJobs,
         Delays,
         Pauses,
-        /// The program retries and discards jobs.
+        /// The program retries and discards jobs, and deletes queues.
         QueueChanges,
         Calls,
         Streams,
@@ -93,7 +92,6 @@ switches! {
         /// A follower's replica of the queues is put back as it was some seconds ago.
         Rollback,
         DiskLost,
-        Damage,
         ClockJump,
         /// An operator adds, removes or replaces a random founder.
         FounderChange,
@@ -157,6 +155,8 @@ pub(crate) struct Plan {
     pub(crate) has_topics: bool,
     pub(crate) has_batches: bool,
     pub(crate) has_subjects: bool,
+    /// The machine whose disk begins with a local queue.
+    pub(crate) mover: Option<usize>,
     /// Every second machine declares that it is behind a proxy, so nobody takes its closed port for a kill.
     pub(crate) has_proxies: bool,
     pub(crate) leader_lease: LeaderLease,
@@ -169,7 +169,7 @@ pub(crate) enum LeaderLease {
     OwnTimes,
     /// That of the default times.
     Short,
-    /// Every second process relies on the long lease of release 0.7, so a restart is an upgrade or a step back.
+    /// Every second process has other times, and thus the long lease. A restart changes from one lease to the other.
     Mixed,
 }
 
@@ -183,6 +183,13 @@ pub(crate) mod subjects {
     /// Each pattern, with the subjects that it matches.
     pub(crate) const PATTERNS: [(&str, &[&str]); 3] =
         [("room.1", &["room.1"]), ("room.*", &["room.1", "room.2"]), (">", &SUBJECTS)];
+}
+
+/// The recorded local queue of a plan with a move.
+pub(crate) mod moves {
+    pub(crate) const QUEUE: &str = "numbers";
+    /// The jobs have the ids from 1 to this number, in that order. They are too many to move in one page.
+    pub(crate) const JOBS: u128 = 1200;
 }
 
 /// The queue and the rows of a plan with an outbox.
@@ -239,18 +246,10 @@ pub(crate) struct TaskPlan {
     pub(crate) rate: Option<u32>,
     /// How long a handler may run.
     pub(crate) time_limit: Duration,
-    /// `None` if the queues stay at format 1.
-    pub(crate) format_2: Option<Format2>,
-}
-
-/// How a run uses retry options, operations on groups and a singleton.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Format2 {
-    Plain,
-    /// With this number of tasks for each group in each [`PERIOD`](TaskPlan::PERIOD).
-    WithGroupRate(u32),
-    /// The first process of the first founder announces only format 1, so a fault that restarts it is an upgrade.
-    AfterUpgrade,
+    /// The number of tasks for each group in each [`PERIOD`](Self::PERIOD).
+    pub(crate) group_rate: Option<u32>,
+    /// The run also has a singleton, tasks with their own attempts or times, paused schedules and cancelled groups.
+    pub(crate) is_extended: bool,
 }
 
 impl TaskPlan {
@@ -265,13 +264,8 @@ impl TaskPlan {
 
     fn draw() -> Self {
         Self {
-            format_2: pick(&[
-                None,
-                None,
-                Some(Format2::Plain),
-                Some(Format2::WithGroupRate(3)),
-                Some(Format2::AfterUpgrade),
-            ]),
+            is_extended: chance(0.6),
+            group_rate: chance(0.2).then_some(3),
             at_once: pick(&[None, None, Some(1), Some(2), Some(3)]),
             per_group: pick(&[None, Some(1), Some(1), Some(2)]),
             rate: pick(&[None, None, None, Some(8), Some(2), Some(1)]),
@@ -299,8 +293,8 @@ pub(crate) enum Clock {
     Real,
 }
 
-/// A promise that the model can check only under conditions that random plans rarely meet. The plan then has no other
-/// faults, and its first channel is made for that promise.
+/// A promise that the model can check only under conditions that random plans rarely meet. The plan's faults and
+/// channels are then made for that promise.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Focus {
     /// Rare kills hold up jobs and broadcasts only briefly. Consumers are prompt.
@@ -309,8 +303,8 @@ pub(crate) enum Focus {
     Churn,
     /// Receivers with little capacity and many senders do not hold up broadcasts.
     Contention,
-    /// A slow disk makes no push fail.
-    SlowDisk,
+    /// The jobs of a local queue move once and in order. The program does little else, and the faults aim at the move.
+    Move,
     /// Replicated queues survive whatever happens to the founders. The program uses little else.
     Replicated,
     /// No command and no old setting destroys or splits the cluster. The [`operator`](crate::operator) replaces the
@@ -323,6 +317,20 @@ pub(crate) enum Focus {
     Application(Application),
     /// Many nodes take turns at an idle one. The scenario of [`light_senders`] replaces the program and the faults.
     LightSenders,
+}
+
+impl Focus {
+    fn draw() -> Option<Self> {
+        match fastrand::u8(..100) {
+            0..16 => Some(Self::Failover),
+            16..19 => Some(Self::Churn),
+            19..24 => Some(Self::Move),
+            24..28 => Some(Self::Contention),
+            28..34 => Some(Self::Operator),
+            34..40 => Some(Self::Replicated),
+            _ => None,
+        }
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -371,8 +379,6 @@ impl Layout {
 #[derive(Debug)]
 pub(crate) struct MachinePlan {
     pub(crate) has_disk: bool,
-    pub(crate) is_keeper: bool,
-    pub(crate) has_strict_names: bool,
 }
 
 /// How the program uses one channel, and the queue with the same name.
@@ -387,12 +393,9 @@ pub(crate) struct ChannelPlan {
     pub(crate) has_broadcasts: bool,
     /// The first `publishers` machines each have a sender with `keep_last`. Only these broadcast.
     pub(crate) publishers: usize,
-    pub(crate) has_queue: bool,
-    /// The queue with this name is replicated. Then no node has one of its own.
+    /// There is a replicated queue with this name.
     pub(crate) has_replicated: bool,
-    /// The jobs of the nodes' own queues move into a replicated one during the run.
-    pub(crate) is_moving: bool,
-    pub(crate) pauses: Pauses,
+    pub(crate) has_pauses: bool,
     pub(crate) is_keyed: bool,
     pub(crate) attempts: Option<u8>,
     /// The replicated queue has the default number of attempts at first, and gets `attempts` from this time on.
@@ -402,24 +405,9 @@ pub(crate) struct ChannelPlan {
     pub(crate) is_prompt: bool,
 }
 
-/// Who pauses a queue.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Pauses {
-    Never,
-    /// Each node pauses its own queue.
-    Locally,
-    /// One machine pauses the queue on all nodes.
-    Everywhere,
-}
-
 impl Plan {
-    pub(crate) fn format_2(&self) -> Option<Format2> {
-        self.tasks?.format_2
-    }
-
-    /// An old founder that is removed could not be added again, so only runs with fixed founders have one.
-    pub(crate) fn has_old_founder(&self) -> bool {
-        self.format_2() == Some(Format2::AfterUpgrade) && self.has_fixed_founders()
+    pub(crate) fn has_extended_tasks(&self) -> bool {
+        self.tasks.is_some_and(|tasks| tasks.is_extended)
     }
 
     /// Whether the founders are the same during the whole run.
@@ -430,8 +418,8 @@ impl Plan {
             .any(|kind| matches!(kind, FaultKind::FounderChange | FaultKind::Disaster))
     }
 
-    /// Draws a plan from the thread's random numbers.
-    pub(crate) fn draw(clock: Clock) -> Self {
+    /// Draws a plan from the thread's random numbers. Unless a focus is given, that is drawn too.
+    pub(crate) fn draw(clock: Clock, focus: Option<Focus>) -> Self {
         let share = if clock == Clock::Real {
             0.9
         } else {
@@ -470,19 +458,15 @@ impl Plan {
             has_topics: false,
             has_batches: false,
             has_subjects: clock == Clock::Real,
+            mover: None,
             has_proxies: false,
             leader_lease: LeaderLease::OwnTimes,
             features,
         };
-        match (clock, fastrand::u8(..100)) {
-            (Clock::Real, _) => plan.fit_real_time(),
-            (_, 0..16) => plan.focus_on(Focus::Failover),
-            (_, 16..19) => plan.focus_on(Focus::Churn),
-            (_, 19..24) => plan.focus_on(Focus::SlowDisk),
-            (_, 24..28) => plan.focus_on(Focus::Contention),
-            (_, 28..34) => plan.focus_on(Focus::Operator),
-            (_, 34..40) => plan.focus_on(Focus::Replicated),
-            _ => {}
+        if clock == Clock::Real {
+            plan.fit_real_time();
+        } else if let Some(focus) = focus.or_else(Focus::draw) {
+            plan.focus_on(focus);
         }
         plan
     }
@@ -493,21 +477,18 @@ impl Plan {
         (self.active, self.fault_gap, self.latency) = (Duration::from_secs(2), 20_000, 0);
     }
 
-    pub(crate) fn focus_on(&mut self, focus: Focus) {
+    fn focus_on(&mut self, focus: Focus) {
         self.focus = Some(focus);
         if focus == Focus::Replicated {
             return self.focus_on_replicated();
         }
         self.features.remove(&Feature::PoisonJobs);
-        // The last machine has no disk, so it pushes to keepers, and has a new node id after each start.
+        // The last machine has no disk, so it has a new node id after each start.
         self.machines.truncate(self.machines.len().max(self.founders + 1) - 1);
-        self.machines.push(MachinePlan {
-            has_disk: false,
-            is_keeper: false,
-            has_strict_names: false,
-        });
+        self.machines.push(MachinePlan { has_disk: false });
         let first = &mut self.channels[0];
-        (first.publishers, first.pauses) = (0, Pauses::Never);
+        first.publishers = 0;
+        first.has_pauses = false;
         match focus {
             Focus::Failover => {
                 (self.faults, self.fault_gap) = (vec![FaultKind::Kill], 8000);
@@ -532,28 +513,19 @@ impl Plan {
                 (self.faults, self.active) = (Vec::new(), Duration::from_secs(7));
                 (first.has_receivers, first.has_broadcasts, first.is_prompt) = (true, true, true);
             }
-            Focus::SlowDisk => {
-                (self.faults, self.fault_gap) = (vec![FaultKind::DiskStall], 4000);
-                self.active = Duration::from_secs(18);
-                (first.has_queue, first.has_workers) = (!first.has_replicated, true);
-            }
+            Focus::Move => self.focus_on_move(),
             Focus::Replicated => {}
             Focus::Application(application) => self.focus_on_application(application),
             Focus::LightSenders => self.focus_on_light_senders(),
             Focus::Restores => {
-                let machine =
-                    |_| MachinePlan { has_disk: true, is_keeper: false, has_strict_names: false };
+                let machine = |_| MachinePlan { has_disk: true };
                 self.founders = 3;
                 self.machines = (0..self.founders).map(machine).collect();
                 self.channels.clear();
                 self.faults.clear();
             }
             Focus::Operator => {
-                let machine = |at| MachinePlan {
-                    has_disk: at < NODES,
-                    is_keeper: false,
-                    has_strict_names: false,
-                };
+                let machine = |at| MachinePlan { has_disk: at < NODES };
                 self.machines = (0..NODES + CLIENTS).map(machine).collect();
                 self.channels.clear();
                 self.faults.clear();
@@ -565,7 +537,7 @@ impl Plan {
         use FaultKind::*;
         use Feature::*;
         let features = [FailingJobs, PoisonJobs, Floods, Headers, JobIds, UniqueJobs, Delays];
-        let others = [Feature::Pauses, QueueChanges, ChangedTypes, LargeMessages, LowLimits];
+        let others = [Pauses, QueueChanges, ChangedTypes, LargeMessages, LowLimits];
         self.features = features.into_iter().chain(others).filter(|_| chance(0.7)).collect();
         self.features.insert(Replicated);
         self.founders = pick(&[1, 3, 3, 3, 3, 3]);
@@ -599,9 +571,8 @@ impl Plan {
                 self.active = Duration::from_secs(30);
             }
             10..13 => {
-                self.features.retain(|it| {
-                    !matches!(it, PoisonJobs | Floods | LargeMessages | Feature::Pauses)
-                });
+                self.features
+                    .retain(|it| !matches!(it, PoisonJobs | Floods | LargeMessages | Pauses));
                 self.faults = vec![Kill, Shutdown, Freeze, LeaderCutOff];
                 self.has_failovers = true;
                 self.founders = 3;
@@ -612,7 +583,7 @@ impl Plan {
             }
             _ => {
                 // Leaders change, and little else happens that would excuse a repeat.
-                self.features.retain(|it| !matches!(it, PoisonJobs | Feature::Pauses));
+                self.features.retain(|it| !matches!(it, PoisonJobs | Pauses));
                 self.faults = vec![pick(&[
                     Partition,
                     LeaderCutOff,
@@ -626,20 +597,14 @@ impl Plan {
         }
         let has_spares = self.faults.contains(&FounderChange);
         let count = if has_spares { 5 } else { self.founders + pick(&[1, 2]) };
-        let machine = |at| MachinePlan {
-            has_disk: at < self.founders || (has_spares && at < count - 1),
-            is_keeper: false,
-            has_strict_names: false,
-        };
+        let machine =
+            |at| MachinePlan { has_disk: at < self.founders || (has_spares && at < count - 1) };
         self.machines = (0..count).map(machine).collect();
         let names = &[("a", "a.dead"), ("b", "b.dead")][..pick(&[1, 1, 2])];
         self.channels = names
             .iter()
             .map(|names| ChannelPlan::replicated(*names, &self.features))
             .collect();
-        if !self.faults.contains(&Disaster) && !self.has_failovers && chance(0.25) {
-            self.add_move();
-        }
         self.max_message = pick(&[MAX_MESSAGE_BYTES, MAX_PARTED_BYTES]);
         self.clock_errors = draw_clock_errors(count);
         self.tasks = if self.has_failovers {
@@ -647,17 +612,17 @@ impl Plan {
         } else {
             chance(0.5).then(TaskPlan::draw)
         };
-        self.has_overload = chance(0.3) && !self.has_old_founder();
+        self.has_overload = chance(0.3);
         if self.has_failovers && chance(0.4) {
             self.plan_failovers();
         }
         // A recovery could undo the setting.
-        if !self.faults.contains(&Disaster) && self.channels[0].has_replicated && chance(0.3) {
+        if !self.faults.contains(&Disaster) && chance(0.3) {
             self.channels[0].attempts = pick(&[Some(1), Some(1), Some(2)]);
             self.channels[0].attempts_from = Some(self.active.mul_f64(fastrand::f64() * 0.6));
         }
-        self.has_topics = chance(0.4) && !self.has_old_founder();
-        self.has_batches = chance(0.4) && !self.has_old_founder();
+        self.has_topics = chance(0.4);
+        self.has_batches = chance(0.4);
     }
 
     /// Turns a series of failovers into one of handovers, which no job may fail of.
@@ -668,18 +633,21 @@ impl Plan {
         self.channels[0].attempts = pick(&[Some(1), Some(1), Some(2)]);
     }
 
-    /// Lets the first channel begin with queues on the nodes' own disks and on keepers.
-    fn add_move(&mut self) {
-        let first = &mut self.channels[0];
-        (first.has_queue, first.has_replicated, first.is_moving) = (true, false, true);
-        if chance(0.4) {
-            // The model checks a pause only between faults.
-            (first.pauses, self.fault_gap) = (Pauses::Everywhere, 12_000);
-            self.features.remove(&Feature::PoisonJobs);
-        }
-        for (at, machine) in self.machines.iter_mut().enumerate() {
-            machine.is_keeper = machine.has_disk && (at == 0 || chance(0.6));
-        }
+    fn focus_on_move(&mut self) {
+        // One machine has a disk though it is no founder, and the last one has none.
+        let spare = self.founders;
+        self.machines = (0..spare + 2).map(|at| MachinePlan { has_disk: at <= spare }).collect();
+        self.mover = Some(pick(&[0, spare]));
+        self.features.clear();
+        self.channels.clear();
+
+        use FaultKind::*;
+        self.faults = vec![Kill, Kill, Kill, PowerLoss, PowerLoss, Shutdown, DiskFull, Partition];
+        self.active = Duration::from_secs(40);
+
+        // On a fast network, the move would be over before the first fault.
+        self.latency = 30;
+        self.fault_gap = pick(&[300, 1000]);
     }
 
     fn focus_on_application(&mut self, application: Application) {
@@ -691,9 +659,7 @@ impl Plan {
         }
 
         let has_disks = (0..=client).map(|at| at < self.founders);
-        self.machines = has_disks
-            .map(|has_disk| MachinePlan { has_disk, is_keeper: false, has_strict_names: false })
-            .collect();
+        self.machines = has_disks.map(|has_disk| MachinePlan { has_disk }).collect();
         self.has_overload = application == Application::LargeJobs;
         self.features.clear();
         self.channels.clear();
@@ -702,8 +668,7 @@ impl Plan {
 
     fn focus_on_light_senders(&mut self) {
         let count = light_senders::FIRST_LIGHT + fastrand::usize(5..=40);
-        let machine =
-            |at| MachinePlan { has_disk: at == 0, is_keeper: false, has_strict_names: false };
+        let machine = |at| MachinePlan { has_disk: at == 0 };
         self.founders = 1;
         self.machines = (0..count).map(machine).collect();
         self.features.clear();
@@ -800,7 +765,6 @@ impl Plan {
 
     pub(crate) fn configure(&self, machine: usize, config: &mut Config) {
         let seconds = Duration::from_secs;
-        config.strict_field_names = self.machines[machine].has_strict_names;
         config.broadcasts.eager = self.has(Feature::Trees);
         config.broadcasts.relay = machine != 3;
         config.times.lane = self.lane();
@@ -850,19 +814,15 @@ fn draw_clock_errors(machines: usize) -> Vec<i64> {
 
 impl MachinePlan {
     fn draw(at: usize, founders: usize) -> Self {
-        let has_disk = at < founders || chance(0.3);
-        let is_keeper = has_disk && (at == 0 || chance(0.6));
-        Self { has_disk, is_keeper, has_strict_names: chance(0.2) }
+        Self { has_disk: at < founders || chance(0.3) }
     }
 }
 
 impl ChannelPlan {
     fn draw((name, dead): (&'static str, &'static str), features: &BTreeSet<Feature>) -> Self {
         let uses = |feature, probability| features.contains(&feature) && chance(probability);
-        let has_replicated = uses(Feature::Replicated, 0.3);
-        let has_queue = !has_replicated && uses(Feature::Queues, 0.7);
-        let has_jobs = has_queue || has_replicated;
-        let has_workers = has_jobs || uses(Feature::Workers, 0.6);
+        let has_replicated = uses(Feature::Replicated, 0.6);
+        let has_workers = has_replicated || uses(Feature::Workers, 0.6);
         let has_receivers = !has_workers || uses(Feature::Receivers, 0.4);
         let publishers = if has_receivers && uses(Feature::KeepLast, 0.4) {
             pick(&[1, 1, 2])
@@ -870,11 +830,7 @@ impl ChannelPlan {
             0
         };
         let has_broadcasts = publishers == 0 && has_receivers && uses(Feature::Broadcasts, 0.8);
-        let has_other_traffic = has_jobs || has_broadcasts || publishers > 0;
-        let pauses = match has_jobs && uses(Feature::Pauses, 0.6) {
-            true => pick(&[Pauses::Locally, Pauses::Everywhere]),
-            false => Pauses::Never,
-        };
+        let has_other_traffic = has_replicated || has_broadcasts || publishers > 0;
         Self {
             name,
             has_receivers,
@@ -883,10 +839,8 @@ impl ChannelPlan {
             has_sends: !has_other_traffic || chance(0.6),
             has_broadcasts,
             publishers,
-            has_queue,
             has_replicated,
-            is_moving: false,
-            pauses,
+            has_pauses: has_replicated && uses(Feature::Pauses, 0.6),
             is_keyed: uses(Feature::Keys, 0.6),
             attempts: pick(&[None, Some(1), Some(2), Some(2), Some(4)]),
             attempts_from: None,
@@ -897,13 +851,12 @@ impl ChannelPlan {
 
     /// Draws a channel that has only a replicated queue and its workers.
     fn replicated(names: (&'static str, &'static str), features: &BTreeSet<Feature>) -> Self {
-        let is_paused = features.contains(&Feature::Pauses) && chance(0.5);
         Self {
             has_receivers: false,
             has_workers: true,
             has_sends: false,
             has_replicated: true,
-            pauses: if is_paused { Pauses::Everywhere } else { Pauses::Never },
+            has_pauses: features.contains(&Feature::Pauses) && chance(0.5),
             ..Self::draw(names, features)
         }
     }

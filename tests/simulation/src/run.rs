@@ -27,8 +27,8 @@ use crate::{
 
 /// A run that takes this long in real time is in a deadlock or an endless loop.
 const HANG_TIMEOUT: Duration = Duration::from_secs(300);
-/// From this seed on, plans without a focus have subjects, and two of three plans have the short lease. Lower seeds were
-/// chosen for what they reach without these.
+/// From this seed on, plans without a focus have subjects, and two of three plans have the short lease. Lower seeds
+/// have neither.
 const FIRST_LATER_SEED: u64 = 2000;
 const STRESS_THREADS: usize = 4;
 const STACK_BYTES: usize = 16 << 20;
@@ -67,6 +67,11 @@ pub fn replicate(seed: u64) -> Report {
     in_virtual_time(seed, Some(Focus::Replicated))
 }
 
+/// Like [`simulate`], but the run is always that of a node that moves the jobs of a local queue.
+pub fn migrate(seed: u64) -> Report {
+    in_virtual_time(seed, Some(Focus::Move))
+}
+
 /// Like [`simulate`], but the run is always that of founders that are started from copies of their volumes.
 pub fn restore(seed: u64) -> Report {
     in_virtual_time(seed, Some(Focus::Restores))
@@ -93,20 +98,7 @@ fn in_virtual_time(seed: u64, focus: Option<Focus>) -> Report {
         let runtime = Builder::new_current_thread().enable_time().start_paused(true).build();
         let (runtime, scheduler) = (runtime.expect("a runtime"), Scheduler::new());
         let world = runtime.block_on(async {
-            let mut plan = Plan::draw(Clock::Virtual);
-            // The operator's plan has no channels, which the focus on restores expects.
-            while focus == Some(Focus::Restores) && plan.focus == Some(Focus::Operator) {
-                plan = Plan::draw(Clock::Virtual);
-            }
-            // These scenarios bring their own queues, and none of another focus.
-            while matches!(focus, Some(Focus::Application(_) | Focus::LightSenders))
-                && plan.focus.is_some()
-            {
-                plan = Plan::draw(Clock::Virtual);
-            }
-            if let Some(focus) = focus.filter(|focus| plan.focus != Some(*focus)) {
-                plan.focus_on(focus);
-            }
+            let mut plan = Plan::draw(Clock::Virtual, focus);
             plan.has_subjects = seed >= FIRST_LATER_SEED && plan.focus.is_none();
             plan.has_proxies = plan.has_subjects && seed % 4 == 3;
             if seed >= FIRST_LATER_SEED {
@@ -143,7 +135,7 @@ pub fn stress(seed: u64) -> Report {
             .enable_all()
             .build();
         runtime.expect("a runtime").block_on(async {
-            let world = World::new(Plan::draw(Clock::Real), None, root.path());
+            let world = World::new(Plan::draw(Clock::Real, None), None, root.path());
             let result = play(&world).await;
             Report::new(&world, result)
         })

@@ -3,11 +3,11 @@
 use std::{ops::Range, process::Command};
 
 use dchan_simulation::{
-    Coverage, Report, intervene, misbehave, operate, replicate, restore, simulate, stress, sweep,
-    take_turns,
+    Coverage, Report, intervene, migrate, misbehave, operate, replicate, restore, simulate, stress,
+    sweep, take_turns,
 };
 
-// The seeds of the first four scenarios are chosen so that most goals of the coverage are reached by two of them.
+// The seeds of the first two scenarios are chosen so that most goals of the coverage are reached by two of them.
 /// Those from 2000 on have subjects.
 const MIXED_SEEDS: [u64; 14] = [1, 2, 6, 10, 19, 33, 39, 55, 56, 57, 2000, 2001, 2002, 2003];
 /// Most from 3000 on have the short lease, or founders with leases of both lengths. The last two are for a recovery.
@@ -15,8 +15,9 @@ const REPLICATED_SEEDS: [u64; 16] =
     [7, 9, 11, 22, 176, 177, 181, 185, 189, 3001, 3002, 3003, 3007, 3011, 4_200_012, 4_200_013];
 const OPERATOR_SEEDS: Range<u64> = 10_000..10_008;
 const RESTORE_SEEDS: Range<u64> = 8..16;
+const MOVE_SEEDS: Range<u64> = 2000..2006;
 /// A change of the code changes what each seed does, so a rare goal of the coverage can take some of these as well.
-const SPARE_SEEDS: Range<u64> = 2060..2300;
+const SPARE_SEEDS: Range<u64> = 5000..5400;
 
 /// In seed 23, only the memory of the leader holds large jobs back. In most seeds, another limit is reached first.
 const APPLICATION_SEEDS: [u64; 4] = [0, 1, 2, 23];
@@ -29,14 +30,15 @@ fn fixed_seeds_keep_all_promises_and_reach_all_goals() {
     coverage.add(&run(REPLICATED_SEEDS, replicate));
     coverage.add(&run(OPERATOR_SEEDS, operate));
     coverage.add(&run(RESTORE_SEEDS, restore));
+    coverage.add(&run(MOVE_SEEDS, migrate));
 
-    for first in SPARE_SEEDS.step_by(10) {
-        if !coverage.unreached().is_empty() {
-            eprintln!("spare seeds from {first} on, for {:?}", coverage.unreached());
-            coverage.add(&run(first..first + 10, simulate));
-            coverage.add(&run(first..first + 4, replicate));
-            coverage.add(&run(first..first + 4, operate));
-            coverage.add(&run(first..first + 4, restore));
+    for first in SPARE_SEEDS.step_by(2) {
+        let Some(goal) = coverage.unreached().first().map(|goal| goal.to_string()) else {
+            break;
+        };
+        eprintln!("spare seeds from {first} on, for {goal:?}");
+        for scenario in scenarios_for(&goal) {
+            coverage.add(&run(first..first + 2, scenario));
         }
     }
     assert_eq!(coverage.unreached(), [""; 0], "extend the program:\n{coverage}");
@@ -57,6 +59,19 @@ fn light_senders_are_neither_refused_nor_delayed() {
     run(LIGHT_SENDER_SEEDS, take_turns);
 }
 
+/// Returns the scenarios that are most likely to reach a goal of the coverage.
+fn scenarios_for(goal: &str) -> Vec<fn(u64) -> Report> {
+    match goal.split_once(':') {
+        Some(("restores", _)) => vec![restore],
+        Some(("move", _)) => vec![migrate],
+        Some(("founders", _)) => vec![operate],
+        Some(("replicated" | "overload" | "task" | "topic" | "outbox" | "batch", _)) => {
+            vec![replicate]
+        }
+        _ => vec![simulate, replicate],
+    }
+}
+
 fn run(
     seeds: impl IntoIterator<Item = u64, IntoIter: Send>,
     scenario: fn(u64) -> Report,
@@ -65,7 +80,7 @@ fn run(
     let coverage = sweep(seeds.into_iter(), 2, scenario, |seed, report| {
         failures.extend(report.failures.iter().map(|failure| format!("seed {seed}: {failure}")));
     });
-    let replay = "cargo run --profile simulation -p dchan-simulation -- [--operator | --replicated | --restores | --applications | --incidents | --light-senders] --replay SEED";
+    let replay = "cargo run --profile simulation -p dchan-simulation -- [--operator | --replicated | --restores | --applications | --incidents | --light-senders | --moves] --replay SEED";
     assert!(failures.is_empty(), "{failures:#?}\n`{replay}` shows a history");
     coverage
 }
@@ -74,7 +89,7 @@ fn run(
 fn a_seed_repeats() {
     let reports = || {
         let mixed = [1000, 1001, 2000].map(simulate);
-        mixed.into_iter().chain([1000, 1001].map(replicate))
+        mixed.into_iter().chain([1000, 1001].map(replicate)).chain([migrate(1000)])
     };
     let fingerprints = || reports().map(|report| report.fingerprint()).collect::<Vec<_>>();
     let first = fingerprints();
@@ -97,6 +112,7 @@ fn options_that_would_have_no_effect_are_refused() {
         "--replay 1 --from 3",
         "--replay 1 --max-failures 1",
         "--replay 1 --threads 1",
+        "--replay 1 --moves --restores",
         "--seeds 1 --log info",
         "--seeds 1 --max-failures 0",
         "--seeds 1 --threads 0",

@@ -41,13 +41,15 @@ impl Nemesis {
         }
     }
 
-    /// Waits until the leader has all replicas in step, and returns its machine. Returns `None` once faults must end.
-    async fn recovered_leader(&self) -> Option<usize> {
+    /// Waits until all machines with a disk have their nodes, and the leader has all replicas in step. Returns its machine,
+    /// or `None` once faults must end.
+    pub(super) async fn recovered_leader(&self) -> Option<usize> {
         let world = &self.world;
         let node = |at| world.process(at)?.node.lock().clone();
         let in_step = |at| Some(node(at)?.metrics().replica?.leader?.in_step);
+        let is_missing = |at: usize| world.plan.machines[at].has_disk && node(at).is_none();
         while Instant::now() < world.calm_at() {
-            if (0..world.plan.founders).all(|at| node(at).is_some())
+            if !(0..world.machines.len()).any(is_missing)
                 && let Some(leader) = world.leading_machine()
                 && in_step(leader) == Some(world.plan.founders)
             {

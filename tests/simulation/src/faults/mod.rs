@@ -4,6 +4,7 @@ mod disks;
 mod failovers;
 mod founders;
 mod losses;
+mod moves;
 
 use std::{
     collections::BTreeMap,
@@ -62,6 +63,10 @@ pub(crate) async fn inject(world: Arc<World>) {
         let failovers = async move { nemesis.fail_leaders().await };
         return world.simulator.spawn_work("the series of failovers".into(), failovers);
     }
+    if let Some(mover) = world.plan.mover {
+        let faults = async move { nemesis.disturb_move(mover).await };
+        return world.simulator.spawn_work("the faults of the move".into(), faults);
+    }
     while let Some(kind) = fastrand::choice(&world.plan.faults).copied() {
         let next = Instant::now() + world.plan.up_to(world.plan.fault_gap);
         if next >= world.calm_at() {
@@ -104,7 +109,6 @@ impl Nemesis {
             FaultKind::FounderChange => self.change_founders(at).await,
             FaultKind::LeaderCutOff => self.cut_off_leader().await,
             FaultKind::DiskLost | FaultKind::CopyDamage => self.lose_files(kind, at).await,
-            FaultKind::Damage if !self.world.plan.machines[at].has_disk => {}
             FaultKind::Blackout => self.black_out().await,
             FaultKind::Disaster => self.lose_majority(at).await,
             FaultKind::ClockJump => {
@@ -134,11 +138,6 @@ impl Nemesis {
             FaultKind::DiskLost => {
                 self.cut_power(process).await;
                 machine.disk.erase();
-            }
-            FaultKind::Damage => {
-                process.end(Ending::Killed);
-                let queues = plan.channels.iter().filter(|channel| channel.has_queue);
-                queues.for_each(|queue| machine.disk.damage_queue(&machine.queue_dir(queue.name)));
             }
             FaultKind::CopyDamage => {
                 // Damage to the last writes before a power failure looks like writes that were never confirmed. So the
@@ -234,9 +233,7 @@ impl Nemesis {
             return;
         }
         let fault = self.begin(FaultKind::DiskStall, machine.number, Vec::new());
-        let is_long = self.world.plan.focus == Some(Focus::SlowDisk) && chance(0.5);
-        let end = if is_long { self.world.calm_at() } else { self.draw_end() };
-        let end = end.max(*machine.stalled_until.lock());
+        let end = self.draw_end().max(*machine.stalled_until.lock());
         *machine.stalled_until.lock() = end;
         sleep_until(end).await;
         self.end(fault);

@@ -35,6 +35,8 @@ pub(crate) enum Event {
     /// The program got a result that no page allows, whatever the faults.
     Unexpected(String),
     Measured(Measurement),
+    /// The overview shows a problem of this kind, which the program has provoked.
+    TroubleShown(&'static str),
     /// The node's tag is about to be set (`true`), or has been removed (`false`).
     Tagged(bool),
     /// A step of the operator, or its outcome, with details.
@@ -85,23 +87,8 @@ pub(crate) enum Event {
 
     // Queues.
     Pushed(MessageId, PushResult),
-    Discarded(MessageId),
-    Retried(MessageId),
-    Paused(&'static str),
-    Resuming(&'static str),
-    /// The counts of a queue on the process's disk, and its waiting and delayed jobs in their order.
-    Inspected(&'static str, JobCounts, [Vec<MessageId>; 2]),
     /// The job is in the state `Failed` when the run ends.
     LeftFailed(MessageId),
-    QueueRefused(&'static str, String),
-    /// The overview shows a problem of this kind, which the program has provoked.
-    TroubleShown(&'static str),
-    /// The disk of a process had at most this many bytes free, both before and after it has stored this job.
-    StoredWithFree(MessageId, u64),
-    /// A queue that would not open was removed from the disk. The flag tells whether the overview had reported it.
-    QueueAbandoned(&'static str, bool),
-
-    // Replicated queues.
     /// A request to a queue, which began at the given time, has returned.
     Asked(&'static str, Duration, Answer),
     /// A change with this number begins.
@@ -109,10 +96,9 @@ pub(crate) enum Event {
     Changed(u64, Change, Effect),
     /// A replicated queue that began with the default number of attempts has that of its plan now.
     AttemptsLowered(&'static str),
-    /// A request that makes the name of a moving queue replicated, which began at the given time, has succeeded.
-    Replicated(Duration),
-    /// `replicate_queue` has returned.
-    Moved(Result<usize, String>),
+    /// The queue of the move has these waiting jobs, each with its sequence number.
+    Moved(Vec<(u64, JobId)>),
+    Deleted(Deletion),
     /// The operator has enlarged all disks, because they were still reported as full after all other work.
     DisksEnlarged,
     /// The process has moved its copy out of its place on the disk.
@@ -280,8 +266,7 @@ pub(crate) enum Method {
 pub(crate) enum Offer {
     Send(Method),
     Broadcast,
-    Push { id: Option<JobId>, unique: Option<&'static str>, delay: Duration },
-    Replicate(PushOptions),
+    Push(PushOptions),
     Call { within: Duration, mode: CallMode },
 }
 
@@ -308,6 +293,10 @@ impl PushOptions {
 pub(crate) enum Answer {
     Status(JobId, JobStatus),
     Counts(JobCounts),
+    /// The first waiting jobs, in their order.
+    Waiting(Vec<JobId>),
+    /// `Node::queues` does not list the queue.
+    Unlisted,
     Read(JobId, Content),
     IsPaused(bool),
     Failed(String),
@@ -320,6 +309,19 @@ pub(crate) enum Change {
     Discard(JobId),
     Pause,
     Resume,
+}
+
+/// The life of a queue that got some jobs, and was then to be deleted.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Deletion {
+    /// When the queue was created.
+    pub(crate) since: Duration,
+    pub(crate) pushed: usize,
+    pub(crate) effect: Effect,
+    /// The number of its jobs after the deletion, or `None` if `Node::queues` does not list it.
+    pub(crate) listed: Option<usize>,
+    /// The number of its jobs after it was then opened again.
+    pub(crate) reopened: usize,
 }
 
 /// What a node has done with its copy of the replicated queues.

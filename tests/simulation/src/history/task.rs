@@ -67,5 +67,4 @@ pub(crate) enum SingletonEvent {
     Began(i64, Vec<i64>),
     /// The task with this token is running.
     Polled(i64),
-    Refused(String),
 }

@@ -194,7 +194,7 @@ fn is_copied(message: &Message<'_>, options: ReceiverOptions) -> bool {
         Offer::Send(_) => {
             options.is_tap && !(options.is_old && message.content.kind == Kind::Refunded)
         }
-        Offer::Push { .. } | Offer::Replicate(_) | Offer::Call { .. } => false,
+        Offer::Push(_) | Offer::Call { .. } => false,
     }
 }
 

@@ -10,13 +10,10 @@ use super::{
     require,
     timeline::{FOREVER, TRANSIT},
 };
-use crate::{
-    history::{End, Ending, Event, Kind, Offer, ProcessId},
-    plan::Pauses,
-};
+use crate::history::{End, Ending, Event, Kind, Offer, ProcessId};
 
 /// The promised 2 s, and the time for a redelivery.
-pub(super) const FAILOVER: Duration = Duration::from_millis(2500);
+const FAILOVER: Duration = Duration::from_millis(2500);
 
 /// In a plan with overload, the founders have so little memory that one running job of this size uses up its queue's share.
 const HUGE_JOB: usize = 512 << 10;
@@ -36,7 +33,7 @@ pub(super) fn check(run: &Run<'_>) -> Verdict {
             // Jobs behind a busy key can use up the memory of the channel.
             Offer::Broadcast if channel.is_keyed && channel.has_sends && channel.has_workers => {}
             Offer::Broadcast => broadcast(run, message)?,
-            Offer::Push { .. } | Offer::Replicate(_) if channel.pauses != Pauses::Never => {}
+            Offer::Push(_) if channel.has_pauses => {}
             Offer::Send(_) if !message.options.at_least_once => {}
             // The key of a job may move to a consumer that is busy.
             Offer::Send(_)
@@ -132,7 +129,7 @@ fn job(run: &Run<'_>, message: &Message<'_>, first: &Handout, next: &Handout) ->
 /// Whether the queue of a replicated job has used up its share of the leader's memory at this time, so that it lends no job
 /// (`docs/jobs.md#large-jobs`).
 fn lacks_memory(run: &Run<'_>, message: &Message<'_>, at: Duration) -> bool {
-    if !run.plan.has_overload || !matches!(message.offer, Offer::Replicate(_)) {
+    if !run.plan.has_overload || !matches!(message.offer, Offer::Push(_)) {
         return false;
     }
 
@@ -153,7 +150,7 @@ fn last_attempts_before(run: &Run<'_>, message: &Message<'_>, next: &Handout) ->
     let most = run.plan.channel(message.channel).map(|channel| channel.max_attempts());
     let is_last = |one: &Handout| one.attempt.map(|attempt| attempt.number as usize) == most;
     let jobs = run.facts.replicated().filter(|job| job.channel == message.channel);
-    let has_turn = matches!(message.offer, Offer::Replicate(_)) && is_last(next);
+    let has_turn = matches!(message.offer, Offer::Push(_)) && is_last(next);
     let is_ahead = |one: &&Handout| has_turn && is_last(one) && one.began < next.began;
     let mut times: Vec<_> = jobs
         .flat_map(|job| &job.handouts)

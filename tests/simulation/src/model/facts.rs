@@ -9,12 +9,9 @@ use std::{
 use dchan::{NodeId, ReceiptError};
 
 use super::timeline::FOREVER;
-use crate::{
-    history::{
-        Arrival, Attempt, Change, Content, End, EndId, Entry, Event, MessageId, Offer, Outcome,
-        ProcessId, PushResult, SenderOptions,
-    },
-    plan::Plan,
+use crate::history::{
+    Arrival, Attempt, Change, Content, End, EndId, Entry, Event, MessageId, Offer, Outcome,
+    ProcessId, PushResult, SenderOptions,
 };
 
 /// A point in the history. Many events have the same time, and `line` orders them.
@@ -32,8 +29,6 @@ pub(super) struct Facts<'a> {
     pub(super) consuming: BTreeMap<&'static str, BTreeSet<ProcessId>>,
     /// The id of each process's node, and when it started.
     pub(super) nodes: BTreeMap<ProcessId, (NodeId, Duration)>,
-    /// The names that become replicated during the run.
-    moving: Vec<&'static str>,
 }
 
 pub(super) struct OpenEnd {
@@ -70,7 +65,6 @@ pub(super) struct Message<'a> {
     pub(super) handouts: Vec<Handout>,
     /// The number of attempts that its dead letter states.
     pub(super) dead_letter: Option<u8>,
-    pub(super) discarded: Option<Moment>,
     pub(super) retried: Vec<Moment>,
     pub(super) is_left_failed: bool,
 }
@@ -90,9 +84,8 @@ pub(super) struct Handout {
 }
 
 impl<'a> Facts<'a> {
-    pub(super) fn of(plan: &Plan, history: &'a [Entry]) -> Self {
-        let moving = plan.channels.iter().filter(|it| it.is_moving).map(|it| it.name).collect();
-        let mut facts = Self { moving, ..Self::default() };
+    pub(super) fn of(history: &'a [Entry]) -> Self {
+        let mut facts = Self::default();
         for (line, Entry { at, process, event }) in history.iter().enumerate() {
             if let Some(process) = process {
                 facts.add(Moment { line, at: *at }, *process, event);
@@ -106,32 +99,14 @@ impl<'a> Facts<'a> {
         self.messages.values().filter(|message| matches!(message.offer, Offer::Send(_)))
     }
 
-    /// Returns the jobs that were pushed to the nodes' own queues, and stay there.
-    pub(super) fn pushed(&self) -> impl Iterator<Item = &Message<'a>> {
-        self.own_jobs().filter(|job| !self.moving.contains(&job.channel))
-    }
-
-    /// Returns the jobs that were pushed to the nodes' own queues, and may move into replicated ones.
-    pub(super) fn moving(&self) -> impl Iterator<Item = &Message<'a>> {
-        self.own_jobs().filter(|job| self.moving.contains(&job.channel))
-    }
-
-    fn own_jobs(&self) -> impl Iterator<Item = &Message<'a>> {
-        self.messages
-            .values()
-            .filter(|message| matches!(message.offer, Offer::Push { .. }))
-    }
-
     /// Returns the jobs that were pushed to replicated queues.
     pub(super) fn replicated(&self) -> impl Iterator<Item = &Message<'a>> {
-        self.messages
-            .values()
-            .filter(|message| matches!(message.offer, Offer::Replicate(_)))
+        self.messages.values().filter(|message| matches!(message.offer, Offer::Push(_)))
     }
 
     /// Returns the size of all jobs of all queues that were pushed by this time.
     pub(super) fn bytes_pushed(&self, by: Duration) -> u64 {
-        let jobs = self.own_jobs().chain(self.replicated()).filter(|job| job.offered.at <= by);
+        let jobs = self.replicated().filter(|job| job.offered.at <= by);
         jobs.map(|job| job.content.len as u64).sum()
     }
 
@@ -198,12 +173,9 @@ impl<'a> Facts<'a> {
             Event::DeadLetter(content, attempts) => {
                 self.messages.get_mut(&content.id)?.dead_letter = Some(attempts);
             }
-            Event::Discarded(id) => self.messages.get_mut(&id)?.discarded = Some(now),
-            Event::Retried(id) => self.messages.get_mut(&id)?.retried.push(now),
             Event::Changing(_, queue, Change::Retry(id)) => {
                 let has_id = |job: &&mut Message<'_>| {
-                    job.channel == queue
-                        && matches!(job.offer, Offer::Replicate(push) if push.id == id)
+                    job.channel == queue && matches!(job.offer, Offer::Push(push) if push.id == id)
                 };
                 self.messages.values_mut().filter(has_id).for_each(|job| job.retried.push(now));
             }
@@ -236,7 +208,6 @@ impl<'a> Facts<'a> {
             receipt: None,
             handouts: Vec::new(),
             dead_letter: None,
-            discarded: None,
             retried: Vec::new(),
             is_left_failed: false,
         };

@@ -33,18 +33,6 @@ pub(super) fn check(run: &Run<'_>) -> Verdict {
             Event::StartFailed(why) => {
                 require!(has_had(FaultKind::DiskFull), "{process:?} does not start: {why}");
             }
-            Event::QueueRefused(queue, why) => {
-                let is_damaged = why.contains("is damaged");
-                let has_cause = if is_damaged {
-                    has_had(FaultKind::Damage)
-                } else {
-                    why.contains("full")
-                };
-                require!(has_cause, "{process:?} does not open the queue {queue}: {why}");
-            }
-            Event::QueueAbandoned(queue, is_reported) => {
-                require!(*is_reported, "the overview hides that {process:?} cannot open {queue}");
-            }
             _ => {}
         }
     }

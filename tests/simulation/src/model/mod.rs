@@ -13,10 +13,10 @@ mod health;
 mod imports;
 mod long_jobs;
 mod memory;
+mod moves;
 mod order;
 mod outbox;
 mod overload;
-mod queues;
 mod refreshes;
 mod repeats;
 mod replicated;
@@ -56,8 +56,8 @@ const PROMISES: &[Promise] = &[
     ("broadcasts", broadcasts::check),
     ("subjects", subjects::check),
     ("receivers end with their senders", imports::check),
-    ("queues", queues::check),
     ("replicated queues", replicated::check),
+    ("the move of a local queue", moves::check),
     ("handlers, limits and schedules", tasks::check),
     ("one holder of a singleton", singleton::check),
     ("no queue sinks the cluster", overload::check),
@@ -73,7 +73,7 @@ const PROMISES: &[Promise] = &[
 
 /// Returns the first violation of each promise that the history breaks.
 pub(crate) fn check(plan: &Plan, history: &[Entry], is_complete: bool) -> Vec<String> {
-    let (facts, timeline) = (Facts::of(plan, history), Timeline::of(plan, history));
+    let (facts, timeline) = (Facts::of(history), Timeline::of(plan, history));
     let backups = match restore::restore_all(history) {
         Ok(backups) => backups,
         Err(error) => return vec![format!("a backup can be restored: {error}")],

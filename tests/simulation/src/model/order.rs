@@ -28,10 +28,7 @@ fn in_lanes(run: &Run<'_>) -> Verdict {
         let Some(message) = run.facts.messages.get(&content.id) else {
             continue;
         };
-        if arrival.rerouted
-            || arrival.redelivered
-            || matches!(message.offer, Offer::Push { .. } | Offer::Replicate(_))
-        {
+        if arrival.rerouted || arrival.redelivered || matches!(message.offer, Offer::Push(_)) {
             continue;
         }
         // A keyed message may wait for its key to move, while other messages of its sender go ahead.

@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{
     history::{Entry, Event, ProcessId, TaskEnding, TaskEvent, TaskOptions, Tick},
-    plan::{FaultKind, Format2, TaskPlan},
+    plan::{FaultKind, TaskPlan},
     world::WALL_CLOCK_START,
 };
 
@@ -91,7 +91,7 @@ pub(super) fn check(run: &Run<'_>) -> Verdict {
     }
     tasks.jobs.iter().try_for_each(|(id, task)| tasks.check_attempts(*id, task))?;
     plan.rate.into_iter().try_for_each(|most| tasks.check_rate(most, None))?;
-    if let Some(Format2::WithGroupRate(most)) = plan.format_2 {
+    if let Some(most) = plan.group_rate {
         TaskPlan::GROUPS
             .into_iter()
             .try_for_each(|group| tasks.check_rate(most, Some(group)))?;
@@ -448,8 +448,7 @@ impl<'a> Tasks<'a> {
             return Ok(());
         }
         let may_be_held = own.group.is_some()
-            && (self.plan.per_group.is_some()
-                || matches!(self.plan.format_2, Some(Format2::WithGroupRate(_))));
+            && (self.plan.per_group.is_some() || self.plan.group_rate.is_some());
         let overtakes = |attempt: &Attempt| {
             let (other, start) = (&self.jobs[&attempt.job], attempt.period.start);
             let is_lower = other.options.is_some_and(|it| {

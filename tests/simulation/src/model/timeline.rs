@@ -170,11 +170,6 @@ impl Timeline {
         self.is_free_of(period, counts, |process, _| process.machine == machine)
     }
 
-    /// Like [`is_calm`](Self::is_calm), but ignores stalled disks, which make things slow and nothing fail.
-    pub(super) fn is_healthy(&self, period: Period) -> bool {
-        self.is_free_of(period, |it| disturbs(it.kind) && !is_slowness(it.kind), |_, _| false)
-    }
-
     /// Whether nothing disturbs the period but that processes end.
     pub(super) fn has_only_shutdowns(&self, period: Period) -> bool {
         self.is_free_of(
@@ -202,13 +197,6 @@ impl Timeline {
     /// Whether a process has had too little time for its shutdown to wait for an election.
     pub(super) fn is_hasty(&self, process: ProcessId) -> bool {
         self.hasty.contains(&process)
-    }
-
-    /// Whether all running processes can reach each other in this period. Disks may be full or damaged.
-    pub(super) fn is_connected(&self, period: Period) -> bool {
-        let is_of_disk =
-            |kind| matches!(kind, FaultKind::DiskFull | FaultKind::DiskLow | FaultKind::Damage);
-        self.is_free_of(period, |it| disturbs(it.kind) && !is_of_disk(it.kind), |_, _| true)
     }
 
     fn is_free_of(

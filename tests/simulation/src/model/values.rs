@@ -60,7 +60,7 @@ fn destination(run: &Run<'_>, message: &Message<'_>, handout: &Handout) -> Verdi
     let (id, end) = (message.id, handout.end);
     let is_worker = matches!(run.facts.ends[&end].kind, End::Worker { .. });
     match message.offer {
-        Offer::Push { .. } | Offer::Replicate(_) => {
+        Offer::Push(_) => {
             require!(is_worker, "the job {id:?} of a queue has reached the receiver {end:?}");
         }
         _ => {
@@ -90,15 +90,14 @@ fn may_be_tagged(run: &Run<'_>, message: &Message<'_>, handout: &Handout) -> boo
 
 fn conversions(run: &Run<'_>) -> Verdict {
     let mut sent = BTreeMap::new();
-    for Entry { process, event, .. } in run.history {
-        let is_strict = process.is_some_and(|at| run.plan.machines[at.machine].has_strict_names);
+    for Entry { event, .. } in run.history {
         // The fields `from`, `to` and `small`, or `None` if the message does not fit.
         let expected = |conversion: Option<&Conversion>| match conversion? {
-            Conversion::Renamed if is_strict => Some((1, 2, 0)),
-            Conversion::Reordered
-            | Conversion::Flattened
-            | Conversion::Renamed
-            | Conversion::MovedVariant => Some((1, 2, 3)),
+            // Fields match only by their names, so `small` gets its default.
+            Conversion::Renamed => Some((1, 2, 0)),
+            Conversion::Reordered | Conversion::Flattened | Conversion::MovedVariant => {
+                Some((1, 2, 3))
+            }
             Conversion::UnknownVariant
             | Conversion::NoCommonField
             | Conversion::TextForList

@@ -14,7 +14,7 @@ use crate::{
     world::{Machine, World},
 };
 
-/// The number of jobs that the survivor has on its disk.
+/// The number of jobs that are pushed before the disaster.
 const JOBS: u64 = 5;
 /// The time after which every founder has the jobs that a majority has stored.
 const CATCH_UP_TIME: Duration = Duration::from_secs(5);
@@ -26,12 +26,9 @@ impl Operator {
         fastrand::shuffle(&mut founders);
         let (survivor, lost) = (founders[0], &founders[1..=founders.len().div_ceil(2)]);
         let queue = format!("jobs{}", fleet.world.history.next_number());
-        self.on(survivor, "pushing", |node| push(node, queue.clone())).await?;
-        let replicated = format!("{queue}.replicated");
-        let has_replicated = fleet.world.plan.has(Feature::Replicated);
-        if has_replicated {
-            self.on(survivor, "pushing", |node| push_replicated(node, replicated.clone()))
-                .await?;
+        let has_jobs = fleet.world.plan.has(Feature::Replicated);
+        if has_jobs {
+            self.on(survivor, "pushing", |node| push(node, queue.clone())).await?;
             sleep(CATCH_UP_TIME).await;
         }
         let bystanders: Vec<usize> =
@@ -63,10 +60,8 @@ impl Operator {
         until(|| fleet.running(survivor).ok_or("the survivor does not start".into())).await?;
         self.on(survivor, "sending to receivers that it had missed", |node| send(node, receivers))
             .await?;
-        self.on(survivor, "counting the jobs", |node| count(node, queue)).await?;
-        if has_replicated {
-            self.on(survivor, "counting the replicated jobs", |node| take(node, replicated))
-                .await?;
+        if has_jobs {
+            self.on(survivor, "taking the jobs", |node| take(node, queue)).await?;
         }
         self.add_founders(survivor, &bystanders).await?;
         // The lost founders return with their old options, and most have their old logs.
@@ -147,24 +142,11 @@ pub(crate) async fn recover(world: &World, machine: &Arc<Machine>) -> Verdict {
 }
 
 async fn push(node: Node, name: String) -> Verdict {
-    let queue = node.local_queue::<u64>(&name).await.map_err(|error| describe(&error))?;
-    for job in 0..JOBS {
-        queue.push(job).await.map_err(|error| error.to_string())?;
-    }
-    Ok(())
-}
-
-async fn push_replicated(node: Node, name: String) -> Verdict {
     let queue = node.jobs::<u64>(&name).await.map_err(|error| describe(&error))?;
     for job in 0..JOBS {
         queue.push(job).await.map_err(|error| error.to_string())?;
     }
     Ok(())
-}
-
-async fn count(node: Node, name: String) -> Verdict {
-    let _queue = node.local_queue::<u64>(&name).await.map_err(|error| describe(&error))?;
-    take(node, name).await
 }
 
 async fn take(node: Node, name: String) -> Verdict {

@@ -7,13 +7,13 @@ mod backups;
 mod batches;
 mod calls;
 mod conversions;
+mod deletions;
 mod imports;
 mod message;
 mod monitor;
+mod moves;
 mod outbox;
 mod overload;
-mod queue_admin;
-mod queues;
 mod receivers;
 mod refreshes;
 mod replicated;
@@ -36,13 +36,7 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 pub(crate) use self::{monitor::measure, troubles::check as check_overview};
 use crate::{
     history::{End, EndId, Event, MessageId},
-    plan::{
-        ChannelPlan, Feature, Pauses, Plan, TaskPlan,
-        batches::{FOLLOW_UPS, MEMBERS},
-        outbox::QUEUE as RELAYED,
-        overload::{BOUNDED, RUNAWAY},
-        topics::QUEUES as SUBSCRIBERS,
-    },
+    plan::{ChannelPlan, Feature, Plan},
     random::chance,
     world::{Process, World},
 };
@@ -63,7 +57,6 @@ pub(crate) fn start(app: &App) {
         receivers::start(&channel);
         workers::start(&channel);
         replicated::start(&channel);
-        start_queue(channel);
     }
     calls::start(app);
     streams::start(app);
@@ -79,21 +72,11 @@ pub(crate) fn start(app: &App) {
     outbox::start(app);
     refreshes::start(app);
     backups::start(app);
+    deletions::start(app);
+    moves::start(app);
 }
 
-fn start_queue(channel: Channel) {
-    // A pause of all nodes also holds for those that get the queue later.
-    let is_late = channel.own().pauses == Pauses::Everywhere && channel.process.id.machine != 0;
-    channel.process.clone().spawn_work("starting a queue".into(), async move {
-        if is_late {
-            channel.pause(8000).await;
-        }
-        queues::start(&channel);
-        queue_admin::start(&channel);
-    });
-}
-
-/// Describes messages or jobs that a node has accepted and that have no outcome yet.
+/// Describes messages that a node has accepted and that have no outcome yet.
 pub(crate) fn backlog(plan: &Plan, node: &Node) -> Option<String> {
     // A channel without sends has receivers that may miss and are never read. Their copies stay in flight.
     let channels = plan.channels.iter().filter(|channel| channel.has_sends);
@@ -106,17 +89,7 @@ pub(crate) fn backlog(plan: &Plan, node: &Node) -> Option<String> {
             return Some(format!("channel {name} has {ledger}"));
         }
     }
-    // The last inspection waits for the jobs of a replicated queue, as it may have to resume it.
-    let is_replicated = |name: &str| {
-        [TaskPlan::QUEUE, RUNAWAY, BOUNDED, MEMBERS, FOLLOW_UPS, RELAYED, refreshes::QUEUE]
-            .contains(&name)
-            || SUBSCRIBERS.contains(&name)
-            || plan.channel(name).is_some_and(|it| it.has_replicated)
-    };
-    let queues = node.metrics().queues.into_iter();
-    let mut queues = queues.filter(|(name, _)| !is_replicated(name.as_str()));
-    let (name, jobs) = queues.find(|(_, jobs)| jobs.waiting + jobs.delayed + jobs.running > 0)?;
-    Some(format!("queue {name} has {jobs:?}"))
+    None
 }
 
 /// Records the final state of a process, after all work has ended.
@@ -129,12 +102,9 @@ pub(crate) fn conclude(app: App) {
     batches::conclude(&app);
     outbox::conclude(&app);
     refreshes::conclude(&app);
+    moves::conclude(&app);
     for channel in app.channels() {
         receivers::conclude(&channel);
-        if !channel.own().is_moving {
-            queues::conclude(&channel);
-            queue_admin::conclude(&channel);
-        }
         replicated::conclude(&channel);
     }
 }

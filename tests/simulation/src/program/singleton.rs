@@ -14,28 +14,23 @@ use crate::{
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 pub(super) fn start(app: &App) {
-    if app.plan().format_2().is_none() {
+    if !app.plan().has_extended_tasks() {
         return;
     }
     let app = app.clone();
     app.process.clone().spawn(async move {
         app.pause(4000).await;
-        while let Err(SingletonError::Refused(reason)) =
+        if let Err(SingletonError::Refused(reason)) =
             app.node.singleton("one").run(|lease| hold(&app, lease)).await
         {
-            app.record(Event::Singleton(SingletonEvent::Refused(reason)));
-            sleep(4 * POLL_INTERVAL).await;
+            app.record(Event::Unexpected(format!("the singleton is refused: {reason}")));
         }
     });
 }
 
-/// Waits until the singleton has a holder, unless the old founder still runs.
+/// Waits until the singleton has a holder.
 pub(super) fn conclude(app: &App) {
-    let id = app.process.id;
-    if app.plan().format_2().is_none()
-        || id.machine != 0
-        || (app.plan().has_old_founder() && id.run == 0)
-    {
+    if !app.plan().has_extended_tasks() || app.process.id.machine != 0 {
         return;
     }
     let world = app.world.clone();

@@ -9,7 +9,7 @@ use tokio::time::sleep;
 use super::{App, backups::back_up, troubles::despite_full_disks};
 use crate::{
     history::{Event, TaskEnding, TaskEvent, TaskOptions, Tick},
-    plan::{BACKOFF, FaultKind, Format2, TaskPlan},
+    plan::{BACKOFF, FaultKind, TaskPlan},
     random::{chance, pick},
 };
 
@@ -128,9 +128,9 @@ async fn open(app: &App) -> Result<ReplicatedQueue<()>, dchan::OpenQueueError> {
     let open = plan.at_once.into_iter().fold(open, |open, jobs| open.at_once(jobs));
     let open = plan.per_group.into_iter().fold(open, |open, jobs| open.at_once_per_group(jobs));
     let open = plan.rate.into_iter().fold(open, |open, jobs| open.rate(jobs, TaskPlan::PERIOD));
-    let open = match plan.format_2 {
-        Some(Format2::WithGroupRate(jobs)) => open.rate_per_group(jobs, TaskPlan::PERIOD),
-        _ => open,
+    let open = match plan.group_rate {
+        Some(jobs) => open.rate_per_group(jobs, TaskPlan::PERIOD),
+        None => open,
     };
     let queue = open.await?;
     app.world.has_task_limits.store(true, Relaxed);
@@ -162,7 +162,7 @@ async fn session(app: App) -> Option<()> {
             record(&app, TaskEvent::Cancelled(job, queue.cancel(job).await.ok()?));
         }
     }
-    if app.plan().format_2().is_some() && chance(0.2) {
+    if app.plan().has_extended_tasks() && chance(0.2) {
         let group = pick(&TaskPlan::GROUPS);
         let began = app.world.history.now();
         record(&app, TaskEvent::CancellingGroup(group));
@@ -175,8 +175,8 @@ async fn session(app: App) -> Option<()> {
     }
     match fastrand::u8(..12) {
         0 => back_up(&app).await,
-        1 | 2 if app.plan().format_2().is_some() => push_for_later(&app, &queue).await,
-        3 if app.plan().format_2().is_some() => run_paused(&app, &queue).await,
+        1 | 2 if app.plan().has_extended_tasks() => push_for_later(&app, &queue).await,
+        3 if app.plan().has_extended_tasks() => run_paused(&app, &queue).await,
         _ => Some(()),
     }
 }
@@ -229,7 +229,7 @@ fn draw_options(app: &App) -> TaskOptions {
 
 async fn push(app: &App, queue: &ReplicatedQueue<()>) -> Option<JobId> {
     let mut options = TaskOptions { key: chance(0.3).then_some("key"), ..draw_options(app) };
-    if app.plan().format_2().is_some() && options.group.is_some() {
+    if app.plan().has_extended_tasks() && options.group.is_some() {
         options.attempts = pick(&[None, None, Some(1), Some(2)]);
     }
     let job = JobId(app.world.history.next_number().into());

@@ -4,7 +4,6 @@
 use std::{convert::Infallible, time::Duration};
 
 use dchan::overview::Trouble;
-use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
 use super::{
@@ -21,22 +20,8 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 /// A worker's failures count for this long, unless it completes a job. The last jobs of a run may fail by chance.
 const FAILURES_WINDOW: Duration = Duration::from_secs(60);
 /// These problems describe the recent past rather than the present, so they rightly outlast the faults.
-const PAST_TROUBLES: [&str; 3] = ["failed", "field-names", "no-subscriber"];
+const PAST_TROUBLES: [&str; 2] = ["failed", "no-subscriber"];
 const SEND_INTERVAL: Duration = Duration::from_millis(50);
-
-#[derive(Serialize, Deserialize)]
-struct Subscriber {
-    id: u64,
-    newsletter: bool,
-}
-
-#[derive(Deserialize)]
-struct Account {
-    #[serde(rename = "id")]
-    _id: u64,
-    #[serde(default, rename = "is_admin")]
-    _is_admin: bool,
-}
 
 /// Checks the overview of `app`. `other` is another node, which has the consumers that cause problems.
 pub(crate) async fn check(app: App, other: App) {
@@ -45,7 +30,6 @@ pub(crate) async fn check(app: App, other: App) {
         tokio::join!(
             provoke(&app, "holds-up", "stalled", never_read(&app, &other)),
             provoke(&app, "unreadable", "undecodable", push_unreadable(&app, &other)),
-            provoke(&app, "field-names", "accounts", replace_field(&app, &other)),
         );
     }
 }
@@ -53,7 +37,6 @@ pub(crate) async fn check(app: App, other: App) {
 async fn expect_none(app: &App) {
     let (mut overview, deadline) = (app.node.overview(), Instant::now() + TIMEOUT);
     loop {
-        give_up_lost_jobs(app).await;
         let mut troubles = overview.next().await.troubles;
         troubles.retain(|trouble| !PAST_TROUBLES.contains(&&*trouble.kind));
         // A connection that has dropped often within the last hour is a problem of the past, too.
@@ -116,17 +99,6 @@ pub(super) async fn despite_full_disks<T, E: ToString, F: Future<Output = Result
     request().await
 }
 
-/// Gives up the jobs of lost disks, as an operator does. Without such a loss, no job may stay out of reach.
-pub(super) async fn give_up_lost_jobs(app: &App) {
-    if !app.plan().faults.contains(&FaultKind::DiskLost) {
-        return;
-    }
-    // After an error the problem stays, and the caller tries again.
-    for jobs in app.node.stranded_jobs().await.unwrap_or_default() {
-        let _repeated = app.node.forget_stranded_jobs(&jobs.addr, Some(&jobs.queue)).await;
-    }
-}
-
 /// Runs `cause` until the overview shows a problem of this kind on this channel. A cause ends only if it does not apply.
 async fn provoke(
     app: &App,
@@ -159,25 +131,14 @@ async fn never_read(app: &App, other: &App) -> Option<Infallible> {
 
 async fn push_unreadable(app: &App, other: &App) -> Option<Infallible> {
     let mut worker = other.expect("opening", other.node.worker::<Old>("undecodable").await)?;
-    let queue = app.expect("opening", app.node.local_queue::<New>("undecodable").await)?;
+    let opened = despite_full_disks(|| app.node.jobs::<New>("undecodable").into_future()).await;
+    let queue = app.expect("opening", opened)?;
     let job = New::new(Content { kind: Kind::Refunded, len: 0, ..app.draw_content() });
-    // The failed jobs of the run may have filled the disk.
+    // The failed jobs of the run may have filled the disks.
     queue.push(job).await.ok()?;
     loop {
         if let Ok(Some(_)) = worker.recv().await {
             other.record(Event::Unexpected("a worker has got a variant that it lacks".into()));
         }
-    }
-}
-
-async fn replace_field(app: &App, other: &App) -> Option<Infallible> {
-    if other.plan().machines[other.process.id.machine].has_strict_names {
-        return None;
-    }
-    let mut accounts = other.expect("opening", other.node.receiver::<Account>("accounts").await)?;
-    let sender = app.expect("opening", app.node.sender::<Subscriber>("accounts").await)?;
-    app.expect("send", sender.send(Subscriber { id: 1, newsletter: true }).await)?;
-    loop {
-        other.expect("recv", accounts.recv().await)?;
     }
 }

@@ -127,9 +127,18 @@ impl Disk {
         self.0.lock().total = total;
     }
 
-    /// Returns the free space in bytes.
-    pub(crate) fn free(&self) -> u64 {
-        self.0.lock().free()
+    pub(crate) fn has(&self, path: &Path) -> bool {
+        self.0.lock().names.contains_key(path)
+    }
+
+    /// Adds a file and its directories, as if they had been fsynced long ago.
+    pub(crate) fn add_file(&self, path: PathBuf, bytes: Vec<u8>) {
+        let mut state = self.0.lock();
+        for dir in path.ancestors().skip(1) {
+            state.names.insert(dir.into(), None);
+        }
+        let content = Content { bytes, ..Content::default() };
+        state.names.insert(path, Some(Arc::new(Mutex::new(content))));
     }
 
     /// Returns the least free space since the last call, in bytes.
@@ -206,11 +215,6 @@ impl Disk {
             .for_each(|(_, names)| names.retain(|path, _| !is_aside(path)));
     }
 
-    /// Damages one of the segments in a queue's directory.
-    pub(crate) fn damage_queue(&self, dir: &Path) {
-        self.damage(|path| path.starts_with(dir) && path.extension() == Some("log".as_ref()));
-    }
-
     /// Removes a founder's copy of the replicated queues, or damages some of its files.
     pub(crate) fn damage_copy(&self, dir: &Path) {
         self.0
@@ -222,7 +226,7 @@ impl Disk {
         match pick(&[0, 1, 1, 1, 3]) {
             0 => self.erase_dir(dir),
             _ if chance(0.25) => self.make_unreadable(&dir.join("copy")),
-            files => (0..files).for_each(|_| self.damage(|path| path.starts_with(dir))),
+            files => (0..files).for_each(|_| self.damage(dir)),
         }
     }
 
@@ -246,11 +250,14 @@ impl Disk {
             .map(|last| fastrand::usize(..=last));
     }
 
-    /// Removes, empties, truncates or corrupts one of these files.
-    fn damage(&self, is_target: impl Fn(&Path) -> bool) {
+    /// Removes, empties, truncates or corrupts one of the files in a directory.
+    fn damage(&self, dir: &Path) {
         let mut state = self.0.lock();
         state.journal.clear();
-        let files = state.names.iter().filter(|(path, file)| file.is_some() && is_target(path));
+        let files = state
+            .names
+            .iter()
+            .filter(|(path, file)| file.is_some() && path.starts_with(dir));
         let files: Vec<_> = files.map(|(path, _)| path.clone()).collect();
         let Some(path) = fastrand::choice(&files) else {
             return;
@@ -371,7 +378,7 @@ impl FileSystem for Mount {
     }
 
     fn exists(&self, path: &Path) -> bool {
-        self.disk.0.lock().names.contains_key(path)
+        self.disk.has(path)
     }
 
     fn is_dir(&self, path: &Path) -> bool {

@@ -28,9 +28,12 @@ pub(crate) use self::{
 use self::{disk::Disk, invariants::Invariants};
 use crate::{
     history::{Event, History, ProcessId},
-    plan::{Plan, overload},
+    plan::{Plan, moves, overload},
     random::pick,
 };
+
+/// The directory of a local queue that release 0.8 has written, relative to this package.
+const RECORDED_QUEUE: &str = "../stored/directories/0.8.0/local/numbers/node/queues/numbers";
 
 pub(crate) struct World {
     pub(crate) plan: Arc<Plan>,
@@ -49,6 +52,8 @@ pub(crate) struct World {
     pub(crate) batches: Mutex<BTreeMap<u64, Option<Arc<Process>>>>,
     /// All leases of the singleton so far.
     pub(crate) leases: Mutex<Vec<Lease>>,
+    /// A job of the local queue has been seen in the replicated one.
+    pub(crate) has_moved_jobs: AtomicBool,
     /// A process has set the limits of the queue of tasks.
     pub(crate) has_task_limits: AtomicBool,
     /// The size of all replicated jobs together.
@@ -108,6 +113,9 @@ impl World {
         for machine in &machines {
             machine.clock_error.store(plan.clock_error(machine.number), Relaxed);
         }
+        if let Some(mover) = plan.mover {
+            machines[mover].add_local_queue();
+        }
         let world = Self {
             founders: Mutex::new(
                 machines[..plan.founders].iter().map(|it| it.addr.clone()).collect(),
@@ -116,6 +124,7 @@ impl World {
             tasks: Mutex::default(),
             batches: Mutex::default(),
             leases: Mutex::default(),
+            has_moved_jobs: AtomicBool::new(false),
             has_task_limits: AtomicBool::new(false),
             replicated_bytes: AtomicUsize::new(0),
             plan: Arc::new(plan),
@@ -220,15 +229,12 @@ impl World {
         if plan.has_proxies && machine.number.is_multiple_of(2) {
             builder = builder.proxied();
         }
-        if plan.has_old_founder() && machine.number == 0 && run == 1 {
-            builder = builder.replica_format(1);
-        }
-        if own.is_keeper { builder.keep_queues() } else { builder }
+        builder
     }
 }
 
 impl Machine {
-    /// The size of a disk. It is small, so that queues have small segments and can fill it.
+    /// The size of a disk. It is small, so that jobs can fill it.
     pub(crate) const DISK_BYTES: u64 = 8 << 20;
 
     fn new(number: usize, root: &Path, plan: &Plan) -> Arc<Self> {
@@ -253,7 +259,22 @@ impl Machine {
         self.data_dir.join("replicated")
     }
 
-    pub(crate) fn queue_dir(&self, name: &str) -> PathBuf {
-        self.data_dir.join("queues").join(name)
+    /// Whether the local queue of a plan with a move is still on the disk.
+    pub(crate) fn has_local_queue(&self) -> bool {
+        self.disk.has(&self.local_queue_dir())
+    }
+
+    /// Puts the files of the recorded local queue on the disk.
+    fn add_local_queue(&self) {
+        let recorded = Path::new(env!("CARGO_MANIFEST_DIR")).join(RECORDED_QUEUE);
+        for entry in std::fs::read_dir(recorded).expect("the recorded local queue") {
+            let entry = entry.expect("a recorded file");
+            let bytes = std::fs::read(entry.path()).expect("a readable file");
+            self.disk.add_file(self.local_queue_dir().join(entry.file_name()), bytes);
+        }
+    }
+
+    fn local_queue_dir(&self) -> PathBuf {
+        self.data_dir.join("queues").join(moves::QUEUE)
     }
 }

@@ -1,6 +1,6 @@
 //! What a replicated queue says of its jobs was true at some time during the request (linearizability).
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use dchan::{JobCounts, JobId, JobStatus};
 
@@ -11,7 +11,7 @@ use super::{
     queue::{Answered, Job, Queue},
 };
 use crate::{
-    history::{Answer, Change, Content, Effect, Kind, PushOptions},
+    history::{Answer, Change, Content, Effect, Kind, PushOptions, PushResult},
     model::{
         Verdict,
         facts::OpenEnd,
@@ -20,12 +20,18 @@ use crate::{
     },
 };
 
+/// Later pushes can overtake a job from about this size on, because it is stored in parts (`docs/guarantees.md#order-of-jobs`).
+const PARTED_BYTES: usize = 255 << 10;
+
 pub(super) fn check(queue: &Queue<'_>) -> Verdict {
     for Answered { process, period, answer } in &queue.answers {
         let is_true = match answer {
             Answer::Failed(_) => !must_answer(queue.run, *process, period),
             Answer::Status(id, status) => is_status(queue, *id, *status, period),
             Answer::Counts(counts) => are_counts(queue, counts, period),
+            Answer::Waiting(ids) => is_in_order(queue, ids),
+            // The queue was open before the request, so only a recovery can have undone its creation.
+            Answer::Unlisted => queue.run.timeline.may_rewind(&(Duration::ZERO..period.end)),
             Answer::Read(id, content) => is_content(queue, *id, *content, period),
             Answer::IsPaused(false) => queue.paused_since(period).is_none(),
             Answer::IsPaused(true) => may_be_paused(queue, period),
@@ -140,6 +146,26 @@ fn are_counts(queue: &Queue<'_>, counts: &JobCounts, period: &Period) -> bool {
     (count(&|job| is_surely_present(job, period))..=count(&possible)).contains(&total)
         && counts.running >= count(&|job| is_surely_running(queue, job, period))
         && counts.failed <= count(&|job| possible(job) && may_be_failed(queue, job, period.end))
+}
+
+/// Whether the confirmed pushes of each task are listed in the order in which it has made them.
+fn is_in_order(queue: &Queue<'_>, ids: &[JobId]) -> bool {
+    let mut previous = BTreeMap::new();
+    for id in ids.iter().filter(|id| !PushOptions::is_shared(**id)) {
+        let Some(job) = queue.jobs.iter().find(|job| job.options.id == *id) else {
+            return false;
+        };
+
+        let message = job.message;
+        let is_added = matches!(message.push, Some(PushResult::Added(_)));
+        if !is_added || message.content.len > PARTED_BYTES {
+            continue;
+        }
+        if previous.insert(message.origin, message.id) > Some(message.id) {
+            return false;
+        }
+    }
+    true
 }
 
 fn is_content(queue: &Queue<'_>, id: JobId, content: Content, period: &Period) -> bool {

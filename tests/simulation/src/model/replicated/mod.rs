@@ -4,7 +4,7 @@
 mod answers;
 mod attempts;
 mod copies;
-mod moving;
+mod deletions;
 mod queue;
 
 use std::{collections::BTreeSet, ops::Range, time::Duration};
@@ -39,8 +39,7 @@ pub(super) fn check(run: &Run<'_>) -> Verdict {
         }
         answers::check(&queue)?;
     }
-    let mut moving = run.plan.channels.iter().filter(|channel| channel.is_moving);
-    moving.try_for_each(|channel| moving::check(run, channel))
+    deletions::check(run)
 }
 
 fn result_of_push(queue: &Queue<'_>, job: &Job<'_>) -> Verdict {
@@ -128,12 +127,6 @@ pub(super) fn may_fail(
 ) -> bool {
     match result {
         PushResult::Full(why) => may_be_full(run, period, why),
-        // The first use of a format needs all founders.
-        PushResult::Refused(why) if why.contains("all founders must be up") => {
-            let mut machines = 0..run.plan.machines.len();
-            !run.timeline.is_calm(period.clone())
-                || !machines.all(|at| run.timeline.is_up(at, period.clone()))
-        }
         PushResult::Refused(_) | PushResult::Unconfirmed => !must_answer(run, process, period),
         _ => false,
     }

@@ -116,7 +116,7 @@ impl<'a> Queue<'a> {
     }
 
     fn job(&self, message: &'a Message<'a>) -> Option<Job<'a>> {
-        let Offer::Replicate(options) = message.offer else {
+        let Offer::Push(options) = message.offer else {
             return None;
         };
         let pushing = message.offered.at..message.returned_at();

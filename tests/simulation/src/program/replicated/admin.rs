@@ -9,7 +9,7 @@ use tokio::time::sleep;
 use super::open;
 use crate::{
     history::{Answer, Change, Effect, Event, MessageId},
-    plan::{Feature, Focus, Pauses},
+    plan::{Feature, Focus},
     program::{
         Channel, describe,
         message::{Message, New},
@@ -31,8 +31,8 @@ struct Admin<'a> {
 }
 
 pub(super) fn start(channel: &Channel) {
-    let is_pauser = channel.own().pauses != Pauses::Never
-        && channel.process.id.machine == channel.plan().machines.len() - 1;
+    let is_pauser =
+        channel.own().has_pauses && channel.process.id.machine == channel.plan().machines.len() - 1;
     if is_pauser {
         let own = channel.clone();
         channel.repeat("a pause of a replicated queue".into(), 6000, move || pause(own.clone()));
@@ -52,7 +52,7 @@ pub(super) async fn conclude(channel: &Channel) -> Option<()> {
     let queue = &open(channel).await?;
     let admin = Admin { channel, queue };
     loop {
-        if channel.own().pauses != Pauses::Never {
+        if channel.own().has_pauses {
             admin.change(Change::Resume).await;
         }
         let counts = channel.expect("counting jobs", queue.counts().await)?;
@@ -65,11 +65,7 @@ pub(super) async fn conclude(channel: &Channel) -> Option<()> {
     let failed = channel.expect("listing jobs", failed)?;
     // Each machine knows that its own last job is over, so each lists the failed jobs. One reads the older ones.
     let is_first = channel.process.id.machine == 0;
-    let skipped = if is_first || channel.own().is_moving {
-        0
-    } else {
-        failed.len().saturating_sub(8)
-    };
+    let skipped = if is_first { 0 } else { failed.len().saturating_sub(8) };
     let record = async |job: JobId| {
         admin.read(job).await.inspect(|id| channel.record(Event::LeftFailed(*id)));
     };
@@ -98,13 +94,14 @@ async fn inspect(channel: Channel) -> Option<()> {
         let Some(job) = admin.draw_job().await else {
             continue;
         };
-        match fastrand::u8(..8) {
+        match fastrand::u8(..9) {
             0 => _ = admin.ask(admin.queue.counts(), Answer::Counts).await,
             1 => _ = admin.read(job).await,
             2 => _ = admin.ask(admin.queue.is_paused(), Answer::IsPaused).await,
             3..5 if channel.plan().has(Feature::QueueChanges) => {
                 admin.change(pick(&[Change::Retry(job), Change::Discard(job)])).await;
             }
+            5 => admin.look_up().await,
             _ => admin.ask_state(job).await,
         }
     }
@@ -139,7 +136,12 @@ impl Admin<'_> {
                 return None;
             }
         };
-        fastrand::choice(listed).map(|job| job.id)
+
+        let ids: Vec<_> = listed.iter().map(|job| job.id).collect();
+        if state == JobState::Waiting {
+            self.record(since, Answer::Waiting(ids.clone()));
+        }
+        fastrand::choice(ids)
     }
 
     /// Returns the ids of the newest pushes of all processes.
@@ -149,6 +151,22 @@ impl Admin<'_> {
         own.map(|(_, id)| *id).take(most).collect()
     }
 
+    /// Looks for the queue in the list of all queues.
+    async fn look_up(&self) {
+        let since = self.channel.world.history.now();
+        let Some(all) = self.or_record(self.channel.node.queues()).await else {
+            return;
+        };
+
+        match all.iter().find(|status| status.name.as_str() == self.channel.name()) {
+            Some(status) => {
+                self.record(since, Answer::Counts(status.jobs));
+                self.record(since, Answer::IsPaused(status.is_paused));
+            }
+            None => self.record(since, Answer::Unlisted),
+        }
+    }
+
     async fn ask_state(&self, job: JobId) {
         self.ask(self.queue.state(job), |status| Answer::Status(job, status)).await;
     }
@@ -156,8 +174,7 @@ impl Admin<'_> {
     async fn read(&self, job: JobId) -> Option<MessageId> {
         let since = self.channel.world.history.now();
         let content = self.or_record(self.queue.read(job)).await??.content(&Headers::default());
-        self.channel
-            .record(Event::Asked(self.channel.name(), since, Answer::Read(job, content)));
+        self.record(since, Answer::Read(job, content));
         Some(content.id)
     }
 
@@ -168,7 +185,7 @@ impl Admin<'_> {
     ) {
         let since = self.channel.world.history.now();
         if let Some(result) = self.or_record(question).await {
-            self.channel.record(Event::Asked(self.channel.name(), since, answer(result)));
+            self.record(since, answer(result));
         }
     }
 
@@ -182,8 +199,11 @@ impl Admin<'_> {
     }
 
     fn on_error(&self, since: Duration, error: &QueueError) {
-        let failed = Answer::Failed(describe(error));
-        self.channel.record(Event::Asked(self.channel.name(), since, failed));
+        self.record(since, Answer::Failed(describe(error)));
+    }
+
+    fn record(&self, since: Duration, answer: Answer) {
+        self.channel.record(Event::Asked(self.channel.name(), since, answer));
     }
 
     async fn change(&self, change: Change) {

@@ -1,7 +1,6 @@
 //! Pushes to replicated queues from all nodes, with ids, unique keys and delays.
 
 mod admin;
-mod moving;
 
 use std::{sync::atomic::Ordering::Relaxed, time::Duration};
 
@@ -25,9 +24,6 @@ use crate::{
 const FLOOD_JOB_BYTES: usize = 60_000;
 
 pub(super) fn start(channel: &Channel) {
-    if channel.own().is_moving {
-        moving::start(channel);
-    }
     if !channel.own().has_replicated {
         return;
     }
@@ -49,9 +45,6 @@ pub(super) fn start(channel: &Channel) {
 
 /// Pushes one more job, which the leader must answer now that the faults have ended, and waits until all jobs are over.
 pub(super) fn conclude(channel: &Channel) {
-    if channel.own().is_moving {
-        moving::conclude(channel.clone());
-    }
     if !channel.own().has_replicated {
         return;
     }
@@ -132,7 +125,7 @@ async fn push<T: Message>(
     if let Some(key) = unique {
         push = push.unique(key);
     }
-    channel.record(Event::Offered(end, content, Offer::Replicate(options)));
+    channel.record(Event::Offered(end, content, Offer::Push(options)));
     channel.world.replicated_jobs.lock().push((channel.name(), id));
     let outcome = match channel.is_active() && chance(0.02) {
         true => timeout(channel.plan().up_to(50), push).await.ok()?,
@@ -155,7 +148,7 @@ pub(super) fn result_of<T>(outcome: &Result<PushOutcome, PushError<T>>) -> PushR
 
 impl Channel {
     /// Makes a job small if the disks could otherwise fill up, and their reserve is too small for a large entry.
-    pub(super) fn fit_to_disks(&self, content: Content) -> Content {
+    fn fit_to_disks(&self, content: Content) -> Content {
         let before = self.world.replicated_bytes.fetch_add(content.len, Relaxed);
         let fits =
             self.plan().segment >= FULL_SIZE_SEGMENT || (before as u64) < Machine::DISK_BYTES / 3;
