@@ -15,9 +15,7 @@ use dchan_core::{
     internal::{Erased, PROXIED_TAG},
 };
 #[cfg(feature = "queue")]
-use dchan_jobs::internal::{MEMORY_TAG, MaxMemory, QUEUES_TAG};
-#[cfg(feature = "queue")]
-use dchan_local_queue::internal::{FOR_ALL, OWN};
+use dchan_jobs::internal::{MEMORY_TAG, MaxMemory, QUEUES_TAG, WallClock, move_local_queues};
 
 use self::{addrs::CheckedAddrs, shared_name::OwnName};
 #[cfg(any(feature = "grpc", feature = "quic"))]
@@ -64,13 +62,9 @@ pub struct Builder {
     name: Option<String>,
     tags: Vec<(String, String)>,
     #[cfg(feature = "queue")]
-    keeps_queues: bool,
-    #[cfg(feature = "queue")]
     max_memory: MaxMemory,
     #[cfg(feature = "queue")]
     replica_segment: Option<u64>,
-    #[cfg(feature = "queue")]
-    replica_format: Option<u32>,
     #[cfg(feature = "http")]
     http: http::HttpSettings,
     config: Config,
@@ -136,13 +130,9 @@ impl Builder {
             name: None,
             tags: Vec::new(),
             #[cfg(feature = "queue")]
-            keeps_queues: false,
-            #[cfg(feature = "queue")]
             max_memory: MaxMemory::Detected,
             #[cfg(feature = "queue")]
             replica_segment: None,
-            #[cfg(feature = "queue")]
-            replica_format: None,
             #[cfg(feature = "http")]
             http: http::HttpSettings::default(),
             config: Config::default(),
@@ -220,23 +210,13 @@ impl Builder {
 
     /// Sets the directory that stores the node's identity, its Raft log and its queues.
     ///
-    /// The node creates the directory if necessary, and locks it while running. Only the jobs of [queues](crate::Queue)
+    /// The node creates the directory if necessary, and locks it while running. Only the jobs of [queues](Node::jobs)
     /// are written to disk; other messages are not.
     ///
     /// By default there is no data directory. The node then keeps all state in memory and has a new identity after each
     /// start.
     pub fn data_dir(mut self, path: impl Into<PathBuf>) -> Self {
         self.data_dir = Some(path.into());
-        self
-    }
-
-    /// Makes the node a keeper, which stores [queues](crate::Queue) on behalf of nodes without a data directory.
-    ///
-    /// A keeper also resumes all queues in its data directory at startup, even if the local program never opens them.
-    /// This option requires a [`data_dir`](Self::data_dir). `dchan node` uses it.
-    #[cfg(feature = "queue")]
-    pub fn keep_queues(mut self) -> Self {
-        self.keeps_queues = true;
         self
     }
 
@@ -254,19 +234,11 @@ impl Builder {
         self
     }
 
-    /// Sets the size of the log files of replicated queues, in bytes, so that tests reach compaction with few jobs.
+    /// Sets the size of the log files of the queues, in bytes, so that tests reach compaction with few jobs.
     #[cfg(feature = "queue")]
     #[doc(hidden)]
     pub fn replica_segment(mut self, bytes: u64) -> Self {
         self.replica_segment = Some(bytes);
-        self
-    }
-
-    /// Announces no later format of the replicated queues than this, so that tests can simulate an upgrade.
-    #[cfg(feature = "queue")]
-    #[doc(hidden)]
-    pub fn replica_format(mut self, format: u32) -> Self {
-        self.replica_format = Some(format);
         self
     }
 
@@ -439,7 +411,7 @@ impl Builder {
             self.find_listen_addr().await?;
             let addrs = self.check_addrs()?;
             #[cfg(feature = "queue")]
-            self.add_queue_tags()?;
+            self.add_queue_tags();
             #[cfg(feature = "http")]
             let http = self.http_server()?;
             let transport = self.take_transport()?;
@@ -464,26 +436,17 @@ impl Builder {
         Ok(())
     }
 
-    /// Adds the tags from which other nodes learn that this node has a disk for queues. Fails if it has none, but is to
-    /// be a keeper, which stores the queues of other nodes.
+    /// Adds the tags from which other nodes learn that this node has a disk for queues, and how much memory.
     #[cfg(feature = "queue")]
-    fn add_queue_tags(&mut self) -> Result<(), StartError> {
+    fn add_queue_tags(&mut self) {
         if self.data_dir.is_none() {
-            if self.keeps_queues {
-                return Err(StartError::NoDataDir);
-            }
-            return Ok(());
+            return;
         }
 
-        let whose_queues = if self.keeps_queues { FOR_ALL } else { OWN };
-        self.tags.push((QUEUES_TAG.into(), whose_queues.into()));
-        // This tag says that the node's replica of the queues compares the contents of Raft logs. The node has it from
-        // its start, so that no other node takes it for an older release, which does not.
-        self.tags.push((dchan_raft::internal::LINEAGE_TAG.into(), "1".into()));
+        self.tags.push((QUEUES_TAG.into(), "1".into()));
         if let Some(limit) = self.max_memory.tag() {
             self.tags.push((MEMORY_TAG.into(), limit));
         }
-        Ok(())
     }
 
     /// Starts the node on a transport that is already listening on `local`.
@@ -506,7 +469,7 @@ impl Builder {
             not(feature = "raft"),
             allow(clippy::never_loop, reason = "only Raft starts again")
         )]
-        let (core, identity, is_returning) = loop {
+        let (core, is_returning) = loop {
             let (identity, membership) =
                 self.take_membership(founders.clone(), own_name.as_ref())?;
 
@@ -538,7 +501,7 @@ impl Builder {
                     let refusal = own_name.and_then(|name| name.refusal());
                     return Err(refusal.unwrap_or_else(|| error.into()));
                 }
-                Ok(core) => break (core, identity, is_returning),
+                Ok(core) => break (core, is_returning),
             }
         };
 
@@ -549,38 +512,25 @@ impl Builder {
             name.watch(&core);
         }
 
-        // A custom membership gives no identity, so its node has a new id after each start.
-        let lasting_id = identity.map(|(id, _)| id);
+        let node = Node::new(core);
         #[cfg(feature = "queue")]
-        let replica = self.replica_config();
-        let node = Node::new(core, self.data_dir.as_deref(), self.config.times.lane, lasting_id);
-
-        #[cfg(feature = "queue")]
-        {
+        if let Some(data_dir) = &self.data_dir {
             // This only prepares the node: it has a replica of the queues whenever it is a founder.
-            if let Some(config) = replica {
-                node.replicated().keep(config, dchan_jobs::internal::WallClock::System);
-            }
-            if self.keeps_queues {
-                node.local_queues().keep_all().await;
-            } else if self.data_dir.is_some() {
-                // Release 0.3 asks for the replicated queues through the services of the local queues.
-                node.local_queues().offer_with_replicated();
-            }
+            node.replicated().keep(self.replica_config(data_dir), WallClock::System);
+            move_local_queues(node.replicated(), data_dir);
         }
         Ok(node)
     }
 
-    /// Returns the settings for this node's replica of the queues, unless it has no data directory.
+    /// Returns the settings for this node's replica of the queues.
     #[cfg(feature = "queue")]
-    fn replica_config(&self) -> Option<dchan_raft::internal::GroupConfig> {
-        let dir = self.data_dir.as_ref()?.join(dchan_raft::internal::DIR_NAME);
+    fn replica_config(&self, data_dir: &std::path::Path) -> dchan_raft::internal::GroupConfig {
+        let dir = data_dir.join(dchan_raft::internal::DIR_NAME);
         let mut config = dchan_raft::internal::GroupConfig::new(dir);
         config.segment = self.replica_segment.unwrap_or(config.segment);
-        config.max_version = self.replica_format.unwrap_or(config.max_version);
         #[cfg(feature = "raft")]
         config.times.clone_from(&self.raft.times);
-        Some(config)
+        config
     }
 
     /// Returns the custom transport, or builds a built-in one with the builder's certificates. Fails if there is no

@@ -22,7 +22,6 @@ pub use dchan_core::{
     DeadLetter, Delivery, Done, Dropped, FailedAttempt, FailureKind, FlushError, Headers,
     HeadersError, Job, JobInfo, Ledger, Namespace, NamespaceError, OpenError, OpenPublishOnly,
     OpenReceiver, OpenSender, OpenSubjects, OpenWorker, OwnedPermit, Permit, PermitError, Pick,
-    PositionalMatch, Receipt, ReceiptError, Receiver, ReceiverId, RecvError, SendError,
-    SendTimeoutError, Sender, TimedWorker, TryRecvError, TrySendError, Worker, in_trace,
-    in_trace_with_state,
+    Receipt, ReceiptError, Receiver, ReceiverId, RecvError, SendError, SendTimeoutError, Sender,
+    TimedWorker, TryRecvError, TrySendError, Worker, in_trace, in_trace_with_state,
 };

@@ -87,10 +87,6 @@ pub enum StartError {
     /// The `raft` feature is disabled, and no custom membership was set.
     #[error("there is no membership: enable the feature `raft`, or give one with `membership`")]
     NoMembership,
-    /// `keep_queues` was set without a data directory.
-    #[cfg(feature = "queue")]
-    #[error("a node that keeps queues needs a data directory: give it one with `data_dir`")]
-    NoDataDir,
     /// The data directory cannot be used.
     #[cfg(feature = "raft")]
     #[error(transparent)]

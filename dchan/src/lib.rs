@@ -38,7 +38,6 @@
 //! | Requests and their replies | [`call`] |
 //! | Transient events for whoever listens now | [`subjects`] |
 //! | Starting and stopping nodes, their settings, and the view of the cluster | [`cluster`] |
-//! | A queue on the disk of one device, which accepts jobs offline | [`local`] |
 //!
 //! The types of these modules can also be named at the root, as in `dchan::PushError`.
 //!
@@ -89,8 +88,6 @@ mod http;
 pub mod internal;
 #[cfg(feature = "queue")]
 pub mod jobs;
-#[cfg(feature = "queue")]
-pub mod local;
 mod node;
 mod node_name;
 pub mod overview;
@@ -111,8 +108,7 @@ pub use dchan_core::{Client, Job, Receiver, Sender, Server, Subjects, Worker};
 #[cfg(feature = "queue")]
 pub use dchan_jobs::ReplicatedQueue;
 
-// These are shown in their modules. Only items of other crates may be hidden here, because the semver check counts a
-// hidden item of this crate as removed.
+// These are shown in their modules.
 #[doc(hidden)]
 pub use dchan_core::{
     Addr, AddrError, Answers, Boot, Breach, Broadcasts, CallContext, CallError, ClusterId, Config,
@@ -121,9 +117,9 @@ pub use dchan_core::{
     Ledger, Limits, LinkState, Links, Membership, MembershipError, MemoryNetwork, Metrics,
     Namespace, NamespaceError, NodeEntry, NodeId, NotReady, OpenClient, OpenError, OpenPublishOnly,
     OpenReceiver, OpenSender, OpenServer, OpenSubjects, OpenWorker, OwnedPermit, PendingCall,
-    Permit, PermitError, Pick, PositionalMatch, QuorumError, Receipt, ReceiptError, ReceiverId,
-    RecvError, SendError, SendTimeoutError, ShutdownError, StaticMembership, TagError, TimedWorker,
-    Times, Transport, TransportError, TryRecvError, TrySendError, Version, View, in_trace,
+    Permit, PermitError, Pick, QuorumError, Receipt, ReceiptError, ReceiverId, RecvError,
+    SendError, SendTimeoutError, ShutdownError, StaticMembership, TagError, TimedWorker, Times,
+    Transport, TransportError, TryRecvError, TrySendError, Version, View, in_trace,
     in_trace_with_state,
 };
 #[cfg(feature = "queue")]
@@ -138,11 +134,6 @@ pub use dchan_jobs::{
 #[cfg(feature = "cron")]
 #[doc(hidden)]
 pub use dchan_jobs::{Cron, CronError};
-#[cfg(feature = "queue")]
-#[doc(hidden)]
-pub use dchan_local_queue::{
-    OpenQueue, OpenReplicatedQueue, Push, Queue, QueueAt, StrandedJobs, salvage,
-};
 #[cfg(feature = "postgres")]
 #[doc(hidden)]
 pub use dchan_outbox::{Outbox, OutboxError};
@@ -214,8 +205,6 @@ mod pages {
     struct Incidents;
     #[doc = include_str!("../../docs/jobs.md")]
     struct Jobs;
-    #[doc = include_str!("../../docs/local-queues.md")]
-    struct LocalQueues;
     #[cfg(feature = "http")]
     #[doc = include_str!("../../docs/monitoring.md")]
     struct Monitoring;

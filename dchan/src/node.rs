@@ -1,40 +1,24 @@
 //! The node that applications use: a node of the core, together with its queues and its HTTP server.
-//!
-//! There are two kinds of queues. The *replicated* ones are kept by the founders (the Raft voters), with a replica on
-//! each. A *local* queue is on the disk of one node.
+
+use std::{fmt, ops::Deref, time::Duration};
+#[cfg(feature = "queue")]
+use std::{path::Path, sync::Arc};
 
 #[cfg(feature = "queue")]
-use std::sync::Arc;
-use std::{fmt, ops::Deref, path::Path, time::Duration};
-
-#[cfg(feature = "queue")]
-use dchan_core::{Addr, FounderChange, JobId, MembershipError, Namespace, NodeId};
+use dchan_core::{FounderChange, JobId, MembershipError, Namespace, NodeId};
 use dchan_core::{
     OpenClient, OpenReceiver, OpenSender, OpenServer, OpenSubjects, OpenWorker, ShutdownError,
     internal::{Erased, QueueHost},
 };
 #[cfg(feature = "queue")]
 use dchan_jobs::{
-    Backup, Batch, OpenJobs, OpenQueueError, QueueChange, QueueError, Topic,
-    internal::{LocalQueues, Replicated, change_founders},
-};
-#[cfg(feature = "queue")]
-use dchan_local_queue::{
-    OpenQueue, QueueAt, StrandedJobs,
-    internal::{
-        Announcer, Queues, change_everywhere, forget_stranded_jobs, nodes_with_queues,
-        replicate_everywhere, stranded_jobs,
-    },
+    Backup, Batch, OpenJobs, OpenQueueError, QueueChange, QueueError, QueueStatus, Topic,
+    internal::{Replicated, Settings, change_founders},
 };
 use serde::{Serialize, de::DeserializeOwned};
 use tracing::warn;
 
 use crate::overview::{Overview, ReportedQueues, offer};
-
-/// How long the node that stores a local queue may be gone before this node takes over its jobs, as a multiple of
-/// `times.lane`.
-#[cfg(feature = "queue")]
-const TAKEOVER_DELAY_FACTOR: u32 = 4;
 
 /// A handle to a running node, which is this process's member of the cluster.
 ///
@@ -60,16 +44,9 @@ const TAKEOVER_DELAY_FACTOR: u32 = 4;
 #[derive(Clone)]
 pub struct Node {
     core: dchan_core::Node,
-    /// This node's part in the replicated queues, the singletons and the backups.
+    /// This node's part in the queues, the singletons and the backups.
     #[cfg(feature = "queue")]
     replicated: Arc<Replicated>,
-    /// The local queues. The replicated ones know them only through the trait `LocalQueues`.
-    #[cfg(feature = "queue")]
-    local_queues: Arc<Queues>,
-    /// Tells other nodes which jobs the local queues have, so that they can report them as stranded once this node is
-    /// gone.
-    #[cfg(feature = "queue")]
-    announcer: Arc<Announcer>,
     /// The relays of outboxes, for which a test cluster waits.
     #[cfg(feature = "postgres")]
     relays: Arc<dchan_outbox::Relays>,
@@ -78,33 +55,18 @@ pub struct Node {
 }
 
 impl Node {
-    /// Wraps a core node and adds the features of this crate. `data_dir` is the directory for queues. `lane_timeout` is
-    /// the node's `times.lane`: how long a peer may stay disconnected before the node gives up on it. `lasting_id` is
-    /// the node's id if it stays the same after a restart.
-    #[cfg_attr(not(feature = "queue"), expect(unused_variables, reason = "they are for queues"))]
-    pub(crate) fn new(
-        core: dchan_core::Node,
-        data_dir: Option<&Path>,
-        lane_timeout: Duration,
-        lasting_id: Option<dchan_core::NodeId>,
-    ) -> Self {
+    /// Wraps a core node and adds the features of this crate.
+    pub(crate) fn new(core: dchan_core::Node) -> Self {
         #[cfg(feature = "opentelemetry")]
         crate::traces::enable();
 
         #[cfg(feature = "queue")]
         let replicated = Replicated::new(&core);
-        #[cfg(feature = "queue")]
-        let takeover_delay = lane_timeout * TAKEOVER_DELAY_FACTOR;
-        #[cfg(feature = "queue")]
-        let local_queues =
-            Queues::new(&core, replicated.clone(), data_dir, takeover_delay, lasting_id);
 
         // `offer` starts the service from which `dchan top` and the dashboard get this node's report.
         let reported = ReportedQueues {
             #[cfg(feature = "queue")]
             replicated: replicated.clone(),
-            #[cfg(feature = "queue")]
-            local: local_queues.clone(),
         };
         if let Err(error) = offer(&core, reported) {
             warn!(%error, "other nodes cannot see what this one does");
@@ -112,11 +74,7 @@ impl Node {
 
         Self {
             #[cfg(feature = "queue")]
-            announcer: Announcer::start(local_queues.clone()),
-            #[cfg(feature = "queue")]
             replicated,
-            #[cfg(feature = "queue")]
-            local_queues,
             #[cfg(feature = "postgres")]
             relays: Arc::default(),
             #[cfg(feature = "http")]
@@ -187,10 +145,6 @@ impl Node {
             #[cfg(feature = "queue")]
             replicated: Arc::downgrade(&self.replicated),
             #[cfg(feature = "queue")]
-            local_queues: Arc::<Queues>::downgrade(&self.local_queues),
-            #[cfg(feature = "queue")]
-            known_queues: Default::default(),
-            #[cfg(feature = "queue")]
             replica_probe: Default::default(),
         };
         server.attach(backend);
@@ -215,11 +169,6 @@ impl Node {
         &self.relays
     }
 
-    #[cfg(feature = "queue")]
-    pub(crate) fn local_queues(&self) -> &Arc<Queues> {
-        &self.local_queues
-    }
-
     /// Opens a job queue. Configure the returned [`OpenJobs`], then await it.
     ///
     /// The cluster has one queue of each name. The founders (Raft voters) keep each job on their disks until a
@@ -228,9 +177,6 @@ impl Node {
     ///
     /// All founders must have a [data directory](crate::Builder::data_dir), and must be running when the cluster's first
     /// queue is opened. After that, a majority of them is enough.
-    ///
-    /// The jobs of [local queues](Self::local_queue) with this name move into the queue, in the background. See
-    /// [`replicate_queue`](Self::replicate_queue).
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
@@ -254,14 +200,25 @@ impl Node {
     #[doc(alias = "persistent")]
     #[doc(alias = "quorum")]
     pub fn jobs<T>(&self, name: &str) -> OpenJobs<T> {
-        OpenJobs::new(self.core.clone(), self.replicated.clone(), self.erased_local_queues(), name)
+        OpenJobs::new(self.core.clone(), self.replicated.clone(), name)
     }
 
-    /// This has no type parameter, so that applications do not compile the destructor of the local queues.
+    /// Lists all [queues](Self::jobs) with their status, in the order of their names. The list is empty if the cluster has
+    /// never had a queue.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`QueueError::NoQuorum`] if no leader of the queues answers.
     #[cfg(feature = "queue")]
-    #[inline(never)]
-    fn erased_local_queues(&self) -> Arc<dyn LocalQueues> {
-        self.local_queues.clone()
+    pub async fn queues(&self) -> Result<Vec<QueueStatus>, QueueError> {
+        let client = self.replicated.client();
+        Erased::new(async move {
+            if !client.is_in_use().await? {
+                return Ok(Vec::new());
+            }
+            Ok(client.queues().await?)
+        })
+        .await
     }
 
     /// Opens a topic, whose events each become a job in all [queues](Self::jobs) that
@@ -321,7 +278,7 @@ impl Node {
 
     /// Writes all [queues](Self::jobs) to a file, as of one moment, while work goes on: their jobs, settings, limits, pauses,
     /// schedules, subscriptions, batches and remembered ids. `dchan backup` does the same.
-    /// Local queues and the outcomes of jobs are not in it.
+    /// The outcomes of jobs are not in it.
     ///
     /// The file is replaced only by a whole backup, and on Unix only its owner can read it. If the leader changes, the backup
     /// begins anew, up to twice.
@@ -366,88 +323,59 @@ impl Node {
         dchan_jobs::internal::resume_restored(self.replicated.client()).await
     }
 
-    /// Opens a local queue, whose jobs are on one disk and are lost with it. Configure the returned [`OpenQueue`], then
-    /// await it. Most applications want [`jobs`](Self::jobs) instead.
+    /// Applies a change to the [queue](Self::jobs) with this name, without opening it. Only a pause creates a queue that
+    /// does not exist.
     ///
-    /// The queue stores each job on disk until a [worker](dchan_core::Node::worker) on the channel with the same name
-    /// has completed it. The queue's [settings](OpenQueue) persist across restarts, until a program sets different
-    /// ones.
-    ///
-    /// The files are in the `queues` subdirectory of this node's [data directory](crate::Builder::data_dir). A node
-    /// without a data directory, such as a short-lived process, sends its jobs to a
-    /// [keeper](crate::Builder::keep_queues), which stores the queue for it.
-    ///
-    /// # Errors
-    ///
-    /// Returns an [`OpenQueueError`](crate::OpenQueueError) if the queue cannot be opened.
+    /// Returns one entry: the leader of the queues with the number of affected jobs, or this node with the reason why
+    /// the change is not confirmed.
     ///
     /// # Cancel safety
     ///
-    /// If the future is dropped, the queue may or may not have been opened. Later calls are not affected.
-    #[cfg(feature = "queue")]
-    pub fn local_queue<T>(&self, name: &str) -> OpenQueue<T> {
-        OpenQueue::new(self.core.clone(), self.local_queues.clone(), name)
-    }
-
-    /// The former name of [`local_queue`](Self::local_queue), which hid that the jobs are on a single disk.
-    #[cfg(feature = "queue")]
-    #[deprecated(
-        since = "0.7.0",
-        note = "use `jobs` for the replicated queue, or `local_queue` for the same queue as before, on a single disk"
-    )]
-    pub fn queue<T>(&self, name: &str) -> OpenQueue<T> {
-        self.local_queue(name)
-    }
-
-    /// Returns the ids of the nodes that may have queues on their disks.
-    #[cfg(feature = "queue")]
-    pub fn nodes_with_queues(&self) -> Vec<NodeId> {
-        nodes_with_queues(&self.core)
-    }
-
-    /// Returns a handle for inspecting the queues on the disk of node `at`, which can be this node. They include
-    /// the [replicated queues](crate::ReplicatedQueue) if that node leads them.
-    #[cfg(feature = "queue")]
-    pub fn queues_at(&self, at: NodeId) -> QueueAt {
-        QueueAt::with_led(&self.local_queues, at)
-    }
-
-    /// Applies a change to the named queue on all nodes that may store it, concurrently. `dchan jobs` does the same.
-    ///
-    /// Returns one entry per node, with either the number of affected jobs or the reason why the node did not confirm
-    /// the change. Nodes that have left the membership view are omitted, except that founders (Raft voters) are
-    /// reported as errors if the change is not limited to a single job. Pausing a queue creates it on any
-    /// [keeper](crate::Builder::keep_queues) that does not have it yet.
-    ///
-    /// A [replicated queue](crate::ReplicatedQueue) is changed once, and counts for the node that leads it. Founders
-    /// that are down are then no error, and no keeper creates the queue. While the replicated queues have no leader, the
-    /// entry of one of their nodes is an error.
-    ///
-    /// # Cancel safety
-    ///
-    /// If the future is dropped, each node may or may not have applied the change.
+    /// If the future is dropped, the change may or may not be applied.
     #[cfg(feature = "queue")]
     pub async fn change_queue(
         &self,
         name: &Namespace,
         change: QueueChange,
     ) -> Vec<(NodeId, Result<usize, QueueError>)> {
-        change_everywhere(&self.core, self.replicated.client(), name, &change)
-            .await
-            .nodes
+        match self.change_at_leader(name, change).await {
+            Ok((leader, jobs)) => vec![(leader, Ok(jobs))],
+            Err(error) => vec![(self.id(), Err(error))],
+        }
+    }
+
+    /// Returns the leader, and the number of affected jobs.
+    #[cfg(feature = "queue")]
+    fn change_at_leader<'a>(
+        &'a self,
+        name: &'a Namespace,
+        change: QueueChange,
+    ) -> Erased<'a, Result<(NodeId, usize), QueueError>> {
+        Erased::new(async move {
+            let client = self.replicated.client();
+            if matches!(change, QueueChange::Pause) {
+                client.open(name, Settings::default()).await?;
+            } else if !client.is_in_use().await? {
+                return Ok((self.id(), 0));
+            }
+
+            let leader = client.replicas().await?.leader;
+            let jobs = client.change(name, change).await?;
+            Ok((leader, jobs.unwrap_or(0)))
+        })
     }
 
     /// Adds, removes or replaces a founder (Raft voter), like [`dchan_core::Node::change_founders`], and waits until
-    /// the [replicated queues](crate::ReplicatedQueue) have moved to the new founders. A removed founder can then be
+    /// the [queues](Self::jobs) have moved to the new founders. A removed founder can then be
     /// switched off.
     ///
     /// It waits for as long as the cluster has no leader, and for as long as a new copy takes, so apply a timeout.
     ///
     /// # Errors
     ///
-    /// Returns the errors of [`dchan_core::Node::change_founders`]. If the cluster has replicated queues, it also
+    /// Returns the errors of [`dchan_core::Node::change_founders`]. If the cluster has queues, it also
     /// returns [`MembershipError::FoundersNotChanged`] if they have no leader, or if the new founder cannot keep them
-    /// because it has no data directory or runs dchan 0.3 or earlier. It returns [`MembershipError::QueuesNotMoved`] if
+    /// because it has no data directory. It returns [`MembershipError::QueuesNotMoved`] if
     /// they lose their leader after the change, or if their move makes no progress for 30 s.
     ///
     /// # Cancel safety
@@ -456,59 +384,6 @@ impl Node {
     #[cfg(feature = "queue")]
     pub async fn change_founders(&self, change: FounderChange) -> Result<(), MembershipError> {
         change_founders(&self.core, self.replicated.client(), change).await
-    }
-
-    /// Makes a name a [replicated queue](crate::ReplicatedQueue), moves the jobs that all nodes have under this name
-    /// into it, and returns their number. `dchan jobs NAME --replicate` does the same.
-    ///
-    /// Jobs keep their ids, states, attempts, delays, keys and order. This waits for running jobs to end, for up to an
-    /// hour. From then on, [keepers](crate::Builder::keep_queues) pass pushes on to the replicated queue. What a program
-    /// pushes to the [`Queue`](crate::Queue) on its own disk stays there, until this is called again.
-    ///
-    /// # Errors
-    ///
-    /// Returns [`QueueError::Refused`] with the nodes that may still have jobs, for example because they are down or run
-    /// release 0.3. The other nodes have moved theirs. It is safe to call this again.
-    ///
-    /// # Cancel safety
-    ///
-    /// If the future is dropped, the moves that have begun go on, even after a restart.
-    #[cfg(feature = "queue")]
-    pub async fn replicate_queue(&self, name: &Namespace) -> Result<usize, QueueError> {
-        replicate_everywhere(&self.local_queues, name).await
-    }
-
-    /// Returns the jobs that are out of reach, because the nodes that store them have shut down or were lost.
-    ///
-    /// Up to three founders or keepers remember these jobs, in memory. They forget them when the node returns, when
-    /// another node opens the queue's directory or takes over its copies, and on
-    /// [`forget_stranded_jobs`](Self::forget_stranded_jobs).
-    ///
-    /// # Errors
-    ///
-    /// Returns [`QueueError::NoAnswer`] if none of those nodes answers.
-    #[cfg(feature = "queue")]
-    pub async fn stranded_jobs(&self) -> Result<Vec<StrandedJobs>, QueueError> {
-        stranded_jobs(&self.core).await
-    }
-
-    /// Stops reporting the [stranded jobs](Self::stranded_jobs) of the node that had this address, and returns their
-    /// number. `queue` limits this to one queue. No job is deleted: if the node returns with its disk, its jobs run.
-    ///
-    /// # Errors
-    ///
-    /// Returns [`QueueError::NoAnswer`] if no node has confirmed the change.
-    ///
-    /// # Cancel safety
-    ///
-    /// If the future is dropped, the jobs may or may not be forgotten.
-    #[cfg(feature = "queue")]
-    pub async fn forget_stranded_jobs(
-        &self,
-        addr: &Addr,
-        queue: Option<&Namespace>,
-    ) -> Result<usize, QueueError> {
-        forget_stranded_jobs(&self.core, addr, queue).await
     }
 
     /// Returns an [`Overview`] for monitoring the whole cluster: its nodes, the waiting, running and failed work in its
@@ -574,18 +449,10 @@ impl Node {
 
             #[cfg(feature = "queue")]
             let result = {
-                // The local queues stop delivering jobs. The final calls are last exchanges with other nodes, which
-                // the core runs as a part of its shutdown.
-                self.local_queues.stop();
-                let final_calls =
-                    vec![self.announcer.final_calls(), self.replicated.begin_shutdown()];
+                // The final calls are last exchanges with other nodes, which the core runs as a part of its shutdown.
+                let final_calls = vec![self.replicated.begin_shutdown()];
                 let result = QueueHost(&self.core).shutdown(time, requests, final_calls).await;
-
-                // A local queue that is still being opened must be registered before it can be closed.
-                self.local_queues.opened().await;
                 self.replicated.closed().await;
-                self.local_queues.closed().await;
-                self.announcer.log_remaining_jobs();
                 result
             };
             #[cfg(not(feature = "queue"))]

@@ -63,6 +63,4 @@ pub use cluster::Cluster;
 pub use dchan_core::{Misfit, NotStorable, received_as, record, replay};
 #[cfg(feature = "queue")]
 pub use drain::DrainError;
-#[cfg(all(test, feature = "queue"))]
-pub(crate) use process::Storage;
 pub use start::StartCluster;

@@ -21,6 +21,7 @@ pub use crate::{
         selection::{Bookmark, Change, Condition, Field, Selection, WaitingFollowUp},
         short_id::ShortId,
     },
+    local::{LocalDir, LocalQueue, move_local_queues},
     node::{replicated::Replicated, report::replica_rows},
     options::{
         limits::Limits,

@@ -13,6 +13,7 @@
 //! |---|---|
 //! | `api` | what an application calls: queues, topics, batches, singletons and backups |
 //! | `node` | `Replicated`, which each node owns: its client and, on a disk, its `member` of the group |
+//! | `local` | reads the local queues of earlier releases, and moves their jobs here |
 //! | `admin` | what an operator does: changes of the founders, and salvage |
 //! | `options`, `info`, `error` | what a program sets, and what it is told |
 //! | `push` | the options of one push, and their conversion to requests and entries |
@@ -74,6 +75,7 @@ mod info;
 #[doc(hidden)]
 pub mod internal;
 mod leader;
+mod local;
 mod node;
 mod options;
 mod protocol;

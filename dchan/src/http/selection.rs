@@ -128,7 +128,7 @@ fn take_selection(params: &mut Params) -> Result<Selection, Problem> {
     let conditions = [
         params.take("state", parse_state)?.map(Condition::State),
         params.take("contains", str::parse)?.map(Condition::Contains),
-        params.take("reason", str::parse)?.map(Condition::reason),
+        params.take("reason", str::parse)?.map(Condition::Reason),
         params.take("group", str::parse)?.map(Condition::Group),
         params.take("batch", job_id)?.map(Condition::Batch),
         params.take("older-than", age)?.map(Condition::OlderThan),

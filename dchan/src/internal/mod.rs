@@ -6,14 +6,11 @@ mod queues;
 #[cfg(feature = "fuzzing")]
 pub use dchan_jobs::internal::fuzzing;
 #[cfg(feature = "queue")]
-pub use dchan_jobs::internal::{
-    Export, ExportedJob, FoundJob, JobView, StoppedQueues, check_backup,
-};
+pub use dchan_jobs::internal::{ExportedJob, FoundJob, JobView, StoppedQueues, check_backup};
 
 #[cfg(feature = "queue")]
 pub use self::queues::{
-    find_job, has_replicated_queues, import, own_queues, own_statuses, queue_client, read_job,
-    replicas, unopened,
+    find_job, has_replicated_queues, import, moves, queue_client, read_job, replicas, unopened,
 };
 #[cfg(all(feature = "http", feature = "queue"))]
 pub use crate::http::describe_batch;

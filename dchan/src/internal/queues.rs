@@ -4,34 +4,24 @@ use std::time::Duration;
 
 use dchan_core::{Headers, JobId, Namespace, NodeId, StoredMessage};
 use dchan_jobs::{
-    PushError, PushOutcome, QueueError, QueueStatus, ReplicatedQueue,
+    PushError, PushOutcome, QueueError, ReplicatedQueue,
     internal::{Client, ExportedJob, FoundJob, replica_rows},
 };
-use dchan_local_queue::QueueAt;
+use dchan_report::internal::MoveReport;
 
 use crate::{Node, overview::CopyRow};
 
-/// Returns a handle for the local queues of the node `at`, without the replicated ones that it may lead.
-pub fn own_queues(node: &Node, at: NodeId) -> QueueAt {
-    QueueAt::new(node, at)
+/// Describes the local queues of earlier releases that are still in the node's data directory.
+pub fn moves(node: &Node) -> Vec<MoveReport> {
+    node.replicated().moves()
 }
 
-/// Returns the status of the local queues of the node `at`. It fails early if that is a founder that is known to be silent.
-pub async fn own_statuses(node: &Node, at: NodeId) -> Result<Vec<QueueStatus>, QueueError> {
-    let queues = own_queues(node, at);
-    tokio::select! {
-        biased;
-        statuses = queues.try_status() => statuses,
-        error = queue_client(node).wait_until_silent(at) => Err(QueueError::NoAnswer(error)),
-    }
-}
-
-/// Returns the node's client of the replicated queues, which follows their leader.
+/// Returns the node's client of the queues, which follows their leader.
 pub fn queue_client(node: &Node) -> &Client {
     node.replicated().client()
 }
 
-/// Returns what a replicated queue knows of an id.
+/// Returns what a queue knows of an id.
 pub async fn find_job(
     node: &Node,
     queue: &Namespace,
@@ -41,7 +31,7 @@ pub async fn find_job(
     Ok(found.pop())
 }
 
-/// Reads a job of a replicated queue.
+/// Reads a job of a queue.
 pub async fn read_job(
     node: &Node,
     queue: &Namespace,
@@ -50,12 +40,12 @@ pub async fn read_job(
     Ok(queue_client(node).read(queue, id).await?)
 }
 
-/// Returns whether the cluster has replicated queues, or has had any. It needs no leader.
+/// Returns whether the cluster has queues, or has had any. It needs no leader.
 pub async fn has_replicated_queues(node: &Node) -> Result<bool, QueueError> {
     Ok(queue_client(node).is_in_use().await?)
 }
 
-/// Returns the leader of the replicated queues and their replicas, or `None` if the cluster has never had such queues.
+/// Returns the leader of the queues and their replicas, or `None` if the cluster has never had a queue.
 pub async fn replicas(node: &Node) -> Result<Option<(NodeId, Vec<CopyRow>)>, QueueError> {
     let client = queue_client(node);
     if !client.is_in_use().await? {
@@ -66,13 +56,13 @@ pub async fn replicas(node: &Node) -> Result<Option<(NodeId, Vec<CopyRow>)>, Que
     Ok(Some((replicas.leader, replica_rows(replicas.leader, &replicas.all))))
 }
 
-/// Returns a handle for a replicated queue, without creating the queue.
+/// Returns a handle for a queue, without creating the queue.
 pub fn unopened(node: &Node, queue: &Namespace) -> ReplicatedQueue<()> {
     let core: &dchan_core::Node = node;
     ReplicatedQueue::new(queue.clone(), core.clone(), node.replicated().clone())
 }
 
-/// Adds an exported job to a replicated queue, and keeps its id taken for the time `remember` after its end. Small jobs
+/// Adds an exported job to a queue, and keeps its id taken for the time `remember` after its end. Small jobs
 /// are added in the order in which their futures are first polled.
 pub async fn import(
     node: &Node,

@@ -21,7 +21,7 @@ use tokio::task::JoinHandle;
 
 use super::{
     membership::SharedView,
-    process::{NodeSetup, Process, Storage},
+    process::{NodeSetup, Process},
     start::{SEED_VARIABLE, StartCluster},
 };
 use crate::Node;
@@ -38,7 +38,6 @@ use crate::Node;
 pub struct Cluster {
     seed: u64,
     config: Config,
-    data_dir: Option<PathBuf>,
     network: MemoryNetwork,
     view: Arc<SharedView>,
     state: Mutex<State>,
@@ -79,6 +78,10 @@ impl Cluster {
         founders: usize,
         seed: u64,
         config: Config,
+        #[cfg_attr(
+            not(feature = "queue"),
+            expect(unused_variables, reason = "there are no queues")
+        )]
         data_dir: Option<PathBuf>,
         #[cfg_attr(
             not(feature = "queue"),
@@ -89,10 +92,9 @@ impl Cluster {
         let view = SharedView::new((0..founders).map(identity).collect());
         let cluster = Self {
             #[cfg(feature = "queue")]
-            replicas: super::replicas::Replicas::new(founders, data_dir.clone(), start),
+            replicas: super::replicas::Replicas::new(founders, data_dir, start),
             seed,
             config,
-            data_dir,
             network: MemoryNetwork::new(seed),
             view,
             state: Mutex::default(),
@@ -107,17 +109,14 @@ impl Cluster {
 
     fn start_process(&self, at: usize) -> Erased<'_, Process> {
         Erased::new(async move {
-            let storage =
-                Storage { dir: self.dir_of(at), is_keeper: true, lane: self.config.times.lane };
             #[cfg_attr(not(feature = "queue"), expect(unused_mut, reason = "no tag is added"))]
             let mut setup = self.prepare(at);
             #[cfg(feature = "queue")]
             self.replicas.add_tag(at, &mut setup.options);
 
-            let process = Process::start(setup, storage).await;
-            // A founder gets its replica of the queues here.
+            let process = Process::start(setup).await;
             #[cfg(feature = "queue")]
-            self.replicas.keep(at, &process.node);
+            self.replicas.start(at, &process.node);
             process
         })
     }
@@ -135,11 +134,6 @@ impl Cluster {
         options.config.seed = self.seed.wrapping_add(incarnation.0);
 
         NodeSetup { options, transport: self.network.transport(&addr), member }
-    }
-
-    /// Returns the data directory of a node, if the cluster has any.
-    pub(crate) fn dir_of(&self, at: usize) -> Option<PathBuf> {
-        self.data_dir.as_ref().map(|dir| dir.join(format!("node-{at}")))
     }
 
     /// Returns the node with the given number, as the same type that the application uses in production.
@@ -327,8 +321,7 @@ impl Cluster {
     pub async fn replace_disk(&self, at: usize) -> Node {
         self.kill(at).await;
 
-        let dir = self.dir_of(at).or_else(|| self.replicas.dir_of(at));
-        if let Some(dir) = dir
+        if let Some(dir) = self.replicas.dir_of(at)
             && dir.exists()
         {
             std::fs::remove_dir_all(&dir)
@@ -338,7 +331,7 @@ impl Cluster {
         self.restart(at).await
     }
 
-    /// Lets time pass for the replicated queues without simulating each heartbeat, so that a week of
+    /// Lets time pass for the queues without simulating each heartbeat, so that a week of
     /// [schedules](crate::ReplicatedQueue::schedule) takes less than a second.
     ///
     /// The founders' clocks jump from one tick, end of a delay or expiry to the next. At each of them, 50 ms of tokio's
@@ -375,7 +368,7 @@ impl Cluster {
         }
     }
 
-    /// Waits until no job of any replicated queue waits or runs, follow-ups included. Returns the failed jobs, each with
+    /// Waits until no job of any queue waits or runs, follow-ups included. Returns the failed jobs, each with
     /// the name of its queue.
     ///
     /// It waits for retries and for batches, but not for schedules or for other jobs that were pushed for later. While no
@@ -471,37 +464,11 @@ impl Cluster {
     }
 }
 
-/// For the tests of this crate, whose nodes differ from each other.
 #[cfg(all(test, feature = "queue"))]
 impl Cluster {
-    /// Starts a node under any number. If one had that number before, it must have stopped.
-    pub(crate) async fn start_node(&self, at: usize, storage: Storage) -> Node {
-        let process = Process::start(self.prepare(at), storage).await;
-        let node = process.node.clone();
-        let _stopped = self.state.lock().processes.insert(at, process);
-        node
-    }
-
-    /// Starts a node that offers no services, so that the test can answer in their place. The test owns it, and the
-    /// methods that take a node number do not know it.
-    pub(crate) async fn start_bare(&self, at: usize, tags: &[(&str, &str)]) -> dchan_core::Node {
-        let NodeSetup { mut options, transport, member } = self.prepare(at);
-        options
-            .tags
-            .extend(tags.iter().map(|(key, value)| (key.to_string(), value.to_string())));
-        dchan_core::Node::start(options, transport, member)
-            .await
-            .expect("the node starts")
-    }
-
-    /// Like [`partition`](Self::partition), also for [bare](Self::start_bare) nodes.
-    pub(crate) fn partition_nodes(&self, a: &dchan_core::Node, b: &dchan_core::Node) {
-        self.network.partition(a.addr(), b.addr());
-    }
-
-    /// Removes a node from the membership view at once.
-    pub(crate) fn remove(&self, id: NodeId) {
-        self.view.remove(id);
+    /// Returns the directory of a founder, whose files the tests of this crate damage.
+    pub(crate) fn dir_of(&self, at: usize) -> Option<PathBuf> {
+        self.replicas.dir_of(at)
     }
 }
 

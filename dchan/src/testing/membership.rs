@@ -80,15 +80,6 @@ impl SharedView {
         let incarnation = state.next_incarnation();
         (member, incarnation)
     }
-
-    /// Removes a node from the view, unless it has left already.
-    #[cfg(all(test, feature = "queue"))]
-    pub(super) fn remove(&self, id: NodeId) {
-        let mut state = self.state.lock();
-        if let Some(incarnation) = state.view.nodes.get(&id).map(|entry| entry.incarnation) {
-            state.change(&[Change::NodeGone { id, incarnation }]);
-        }
-    }
 }
 
 impl State {

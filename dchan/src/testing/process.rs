@@ -2,7 +2,6 @@
 
 use std::{
     future::{Future, poll_fn},
-    path::PathBuf,
     pin::pin,
     sync::Arc,
     time::Duration,
@@ -12,10 +11,6 @@ use dchan_core::{
     NodeOptions, Transport,
     internal::{Erased, environment::replace_generator},
 };
-#[cfg(feature = "queue")]
-use dchan_jobs::internal::QUEUES_TAG;
-#[cfg(feature = "queue")]
-use dchan_local_queue::internal::{FOR_ALL, OWN};
 use tokio::{
     task::{AbortHandle, JoinHandle, yield_now},
     time::sleep,
@@ -45,16 +40,6 @@ pub(super) struct NodeSetup {
     pub(super) member: Arc<Member>,
 }
 
-/// How a node stores queues.
-pub(crate) struct Storage {
-    pub(crate) dir: Option<PathBuf>,
-    /// If the node has a directory, it also stores the queues of other nodes there.
-    #[cfg_attr(not(feature = "queue"), expect(dead_code, reason = "there are no queues"))]
-    pub(crate) is_keeper: bool,
-    /// The value of `times.lane` that decides when the node takes over the jobs of others.
-    pub(crate) lane: Duration,
-}
-
 /// A killed process whose tasks may not have ended yet.
 pub(super) struct Killed {
     node: Node,
@@ -67,31 +52,15 @@ impl Process {
     /// # Panics
     ///
     /// Panics if the node cannot start, because a setting is out of range or the tokio runtime has no timer.
-    pub(super) async fn start(setup: NodeSetup, storage: Storage) -> Self {
-        #[cfg_attr(not(feature = "queue"), expect(unused_mut, reason = "no tag is added"))]
-        let NodeSetup { mut options, transport, member } = setup;
-        // A real node gets these two tags from `Builder::add_queue_tags`.
-        #[cfg(feature = "queue")]
-        if storage.dir.is_some() {
-            let whose_queues = if storage.is_keeper { FOR_ALL } else { OWN };
-            options.tags.insert(QUEUES_TAG.into(), whose_queues.into());
-            options.tags.insert(dchan_raft::internal::LINEAGE_TAG.into(), "1".into());
-        }
-
+    pub(super) async fn start(setup: NodeSetup) -> Self {
+        let NodeSetup { options, transport, member } = setup;
         let addr = options.listen.clone();
         let seed = options.config.seed;
         let starting = dchan_core::Node::start(options, transport, member.clone());
         let started = with_seed(seed, starting).await;
         let core = started.unwrap_or_else(|error| panic!("{addr} cannot start: {error}"));
 
-        // A node of a test cluster keeps its id when it is restarted.
-        let lasting_id = Some(core.id());
-        let node = Node::new(core, storage.dir.as_deref(), storage.lane, lasting_id);
-        #[cfg(feature = "queue")]
-        if storage.dir.is_some() && storage.is_keeper {
-            node.local_queues().keep_all().await;
-        }
-
+        let node = Node::new(core);
         Self { node, member, tasks: Vec::new(), removal: None, is_isolated: false }
     }
 

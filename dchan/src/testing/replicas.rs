@@ -3,20 +3,20 @@
 use std::{path::PathBuf, time::SystemTime};
 
 use dchan_core::NodeOptions;
-use dchan_jobs::internal::WallClock;
-use dchan_raft::internal::{GroupConfig, LINEAGE_TAG};
+use dchan_jobs::internal::{QUEUES_TAG, WallClock, move_local_queues};
+use dchan_raft::internal::GroupConfig;
 use tempfile::TempDir;
 
 use crate::Node;
 
-/// Where the founders of a test cluster keep their copies of the replicated queues.
+/// Where the founders of a test cluster keep their replicas of the queues.
 pub(super) struct Replicas {
     founders: usize,
     /// Contains a directory for each node. `None` if there are neither founders nor a data directory.
     root: Option<PathBuf>,
     pub(super) wall_clock: WallClock,
     /// The root if the test has given no data directory. Dropping it removes the files.
-    _temporary: Option<TempDir>,
+    temporary: Option<TempDir>,
 }
 
 impl Replicas {
@@ -31,32 +31,36 @@ impl Replicas {
             temporary = Some(dir);
         }
 
-        Self { founders, root, wall_clock: WallClock::simulated(start), _temporary: temporary }
+        Self { founders, root, wall_clock: WallClock::simulated(start), temporary }
     }
 
-    /// Returns the directory of the node with this number, if it is a founder.
+    /// Returns the directory of the node with this number. Only a founder writes to it.
     pub(super) fn dir_of(&self, at: usize) -> Option<PathBuf> {
-        if at >= self.founders {
-            return None;
-        }
         Some(self.root.as_ref()?.join(format!("node-{at}")))
     }
 
-    /// Gives a founder the tag of a real one, without which leaders would treat it as a node of an old release.
+    /// Gives a founder the tag by which a real one announces its disk.
     pub(super) fn add_tag(&self, at: usize, options: &mut NodeOptions) {
         if at < self.founders {
-            options.tags.insert(LINEAGE_TAG.into(), "1".into());
+            options.tags.insert(QUEUES_TAG.into(), "1".into());
         }
     }
 
-    /// Makes a new process of the node with this number keep its copy, if it is a founder.
-    pub(super) fn keep(&self, at: usize, node: &Node) {
-        if let Some(dir) = self.dir_of(at) {
+    /// Makes a new process of the node with this number use its directory, as a real one does.
+    pub(super) fn start(&self, at: usize, node: &Node) {
+        let Some(dir) = self.dir_of(at) else {
+            return;
+        };
+
+        if at < self.founders {
             let config = GroupConfig {
                 fsync: false,
                 ..GroupConfig::new(dir.join(dchan_raft::internal::DIR_NAME))
             };
             node.replicated().keep(config, self.wall_clock.clone());
+        }
+        if self.temporary.is_none() {
+            move_local_queues(node.replicated(), &dir);
         }
     }
 }

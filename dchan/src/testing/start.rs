@@ -56,15 +56,14 @@ impl StartCluster {
 
     /// Gives each node a data directory under `path`.
     ///
-    /// The node stores its [queues](crate::Node::local_queue) there, as well as copies of other nodes' jobs. A restarted node
-    /// uses the same directory again.
+    /// A [founder](Self::founders) stores its replica of the queues there. A restarted node uses the same directory again.
     #[cfg(feature = "queue")]
     pub fn data_dir(mut self, path: impl Into<PathBuf>) -> Self {
         self.data_dir = Some(path.into());
         self
     }
 
-    /// Makes the first `count` nodes the founders, which keep [replicated queues](crate::ReplicatedQueue). By default,
+    /// Makes the first `count` nodes the founders, which keep [queues](crate::Node::jobs). By default,
     /// a test cluster has no founders.
     ///
     /// The founders run the real Raft code for these queues. Its files are in a temporary directory unless there is a

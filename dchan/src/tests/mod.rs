@@ -1,4 +1,3 @@
 //! Clusters with queues, in tests that look inside their nodes.
 
 mod jobs;
-mod local_queues;

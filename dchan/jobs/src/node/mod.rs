@@ -2,5 +2,6 @@
 //! if the node has a disk, its `member` of the Raft group.
 
 pub(crate) mod member;
+pub(crate) mod moves;
 pub(crate) mod replicated;
 pub(crate) mod report;

@@ -7,10 +7,16 @@ use dchan_core::{
     internal::{FinalCalls, QueueHost, environment},
 };
 use dchan_raft::internal::GroupConfig;
+use dchan_report::internal::MoveReport;
 use tokio::{runtime::Handle, sync::watch};
 use tracing::{debug, warn};
 
-use crate::{base::wall_clock::WallClock, client::Client, leader::Leader, node::member::Member};
+use crate::{
+    base::wall_clock::WallClock,
+    client::Client,
+    leader::Leader,
+    node::{member::Member, moves::Moves},
+};
 
 /// The number of outcomes that a node reports before it exits. The leader has committed older ones long ago.
 const MAX_LAST_OUTCOMES: usize = 8192;
@@ -26,6 +32,7 @@ pub struct Replicated {
     client: Client,
     /// Empty if the node has no disk.
     pub(crate) member: OnceLock<Arc<Member>>,
+    pub(crate) moves: Moves,
 }
 
 impl Replicated {
@@ -37,6 +44,7 @@ impl Replicated {
             is_stopping: watch::Sender::default(),
             client: Client::new(node),
             member: OnceLock::new(),
+            moves: Moves::default(),
         })
     }
 
@@ -55,6 +63,11 @@ impl Replicated {
     /// Returns the client that sends this node's requests to the leader.
     pub fn client(&self) -> &Client {
         &self.client
+    }
+
+    /// Describes the local queues that are still in the node's data directory.
+    pub fn moves(&self) -> Vec<MoveReport> {
+        self.moves.reports()
     }
 
     /// Returns a receiver that turns `true` when a graceful shutdown begins. That waits a while for it to be dropped.
@@ -120,5 +133,6 @@ impl Replicated {
         if let Some(member) = self.member.get() {
             member.group().closed().await;
         }
+        self.moves.closed().await;
     }
 }
