@@ -7,7 +7,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use dchan::{Job, JobId, JobState, Node, QueueJob, ReplicatedQueue, internal::queue_client};
-use dchan_jobs::internal::{Change, Condition, Scan, Selection};
+use dchan_jobs::internal::{Change, ClientError, Condition, Scan, Selection};
 use futures::{StreamExt, stream};
 use parking_lot::Mutex;
 use tokio::time::sleep;
@@ -212,10 +212,22 @@ impl Incident {
         Ok(())
     }
 
-    /// Lists all jobs by their positions, with a request that knows nothing of selections.
+    /// Lists all jobs by their positions.
     async fn list(&self) -> BTreeMap<usize, QueueJob> {
-        let page = patiently(|| queue_client(&self.node).all_jobs(self.queue.name(), None)).await;
-        page.jobs.into_iter().map(|job| (job.id.0 as usize, job)).collect()
+        patiently(|| self.try_list()).await
+    }
+
+    /// Its selection has no condition, so a mistake in matching does not affect it.
+    async fn try_list(&self) -> Result<BTreeMap<usize, QueueJob>, ClientError> {
+        let all = Selection::new(self.queue.name().clone());
+        let mut scan = Scan::new(queue_client(&self.node), all);
+        let mut jobs = BTreeMap::new();
+        while !scan.is_over() {
+            for view in scan.list_next().await? {
+                jobs.insert(view.job.id.0 as usize, view.job);
+            }
+        }
+        Ok(jobs)
     }
 }
 
