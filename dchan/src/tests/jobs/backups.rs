@@ -117,11 +117,7 @@ async fn check(file: &Path) {
 
     assert_eq!(node.resume_restored().await, Ok(2));
     let all = node.replicated().client().queues().await.unwrap();
-    assert!(
-        all.iter()
-            .map(|it| (it.is_paused, it.attempts))
-            .eq([(true, Some(15)), (false, Some(25))])
-    );
+    assert!(all.iter().map(|it| (it.is_paused, it.attempts)).eq([(true, 15), (false, 25)]));
     assert_eq!(all[1].limits, "9 at once, 2 at once per group, 50 per 1s, 7 per 1s per group");
     let until = |next: SystemTime| hours(next.duration_since(noon()).unwrap());
     assert!(

@@ -83,9 +83,9 @@ async fn reaches(queue: &ReplicatedQueue<u32>, id: dchan_core::JobId, status: Jo
 }
 
 /// Returns the jobs that an export of a queue has.
-async fn export(
+async fn export<T>(
     node: &Node,
-    queue: &ReplicatedQueue<u32>,
+    queue: &ReplicatedQueue<T>,
 ) -> Result<Vec<ExportedJob>, ClientError> {
     let mut scan = Scan::new(node.replicated().client(), Selection::new(queue.name().clone()));
     let mut jobs = Vec::new();
