@@ -32,7 +32,7 @@ fn with_identity() -> Cluster {
     let cluster = Cluster::of::<1>();
     assert!(ends_with(0, &mut dchan(&cluster, "certs init")).contains("issue --any-host"));
     let said = ends_with(0, &mut dchan(&cluster, "certs issue --any-host"));
-    assert!(said.contains("--identity") && said.contains("upgrade all nodes first"), "{said}");
+    assert!(said.contains("--identity") && said.contains("To renew it"), "{said}");
     cluster
 }
 
