@@ -3,5 +3,4 @@
 pub(crate) mod content;
 pub(crate) mod hash;
 pub(crate) mod millis;
-pub(crate) mod redeliveries;
 pub(crate) mod wall_clock;

@@ -24,11 +24,11 @@ use super::{
     loans::Loans,
     losses::{self, Stagger},
     pacer::{self, Pacer},
+    redeliveries::Redeliveries,
     turns::{Choice, Turn, Turns},
 };
 use crate::{
     JobState, Priority,
-    base::redeliveries::Redeliveries,
     entry::{JobNumber, Op},
     info::failures::ReasonCache,
     options::limits::Limits,

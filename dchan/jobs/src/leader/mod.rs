@@ -61,6 +61,7 @@ mod proposal;
 mod proposer;
 mod queries;
 mod read_ahead;
+mod redeliveries;
 mod refusals;
 mod report;
 mod room;

@@ -219,7 +219,7 @@ struct Account {
 const SIGNUP: Signup = Signup { id: Uuid::from_u128(7), newsletter: true };
 
 #[tokio::test(start_paused = true)]
-async fn an_event_names_its_topic_and_is_not_matched_by_position() {
+async fn an_event_names_its_topic_and_is_matched_by_name_like_a_push() {
     // The longest topic and group must fit into the headers together.
     let name = format!("user.{}", "t".repeat(250));
     let group = "g ".repeat(128);
@@ -231,10 +231,9 @@ async fn an_event_names_its_topic_and_is_not_matched_by_position() {
         let topic = node.topic::<Signup>(&name).await.unwrap();
         let mut worker = node.worker::<Account>("q").await.unwrap();
 
-        // The same value is matched by position if it is pushed, which must not carry over to events.
         queue.push(SIGNUP).await.unwrap();
         let pushed = next(&mut worker).await;
-        assert!(pushed.is_admin);
+        assert_eq!(*pushed, Account { id: SIGNUP.id, is_admin: false });
         assert_eq!(Job::info(&pushed).unwrap().topic, None);
         pushed.done();
 
