@@ -46,7 +46,7 @@ async fn everything_in_the_directories_is_found() {
 }
 
 async fn check_states(nodes: &[Node], name: String) {
-    let queue = open(&nodes[0], &name).await;
+    let queue = open::<Mail>(&nodes[0], &name).await;
     let push = |id| queue.push(mail(id)).id(JobId(id));
     let status = status(&nodes[0], &name).await;
     assert_eq!((status.is_paused, status.attempts), (true, 2));
@@ -102,19 +102,19 @@ async fn check_states(nodes: &[Node], name: String) {
 
 /// Three jobs were running: a plain one, a cancelled one, and one in its only attempt.
 async fn check_running(nodes: &[Node], name: String) {
-    let queue = open(&nodes[0], &name).await;
+    let queue = open::<Mail>(&nodes[0], &name).await;
     let mut worker = nodes[2].worker::<Mail>(&name).await.unwrap();
     let job = next(&mut worker).await;
     assert_eq!((job.id().0, &*job), (1, &mail(1)));
     assert_eq!(soon("the outcome", queue.outcome(JobId(2))).await.unwrap(), JobEnd::Cancelled);
     job.done();
-    let once = open(&nodes[0], &format!("{name}/once")).await;
+    let once = open::<Mail>(&nodes[0], &format!("{name}/once")).await;
     let end = soon("the outcome", once.outcome(JobId(3))).await.unwrap();
     assert!(matches!(end, JobEnd::Failed(_)), "{end:?}");
 }
 
 async fn check_order(nodes: &[Node], name: String) {
-    let queue = open(&nodes[1], &name).await;
+    let queue = open::<Mail>(&nodes[1], &name).await;
     assert_eq!(
         status(&nodes[0], &name).await.limits,
         "3 at once, 1 at once per group, 1000 per 1s"
@@ -134,7 +134,7 @@ async fn check_order(nodes: &[Node], name: String) {
 
 /// Two of the schedules have ticked. Their jobs wait, so they add no others, whatever the date is.
 async fn check_schedules(node: &Node, name: String) {
-    let queue = open(node, &name).await;
+    let queue = open::<Mail>(node, &name).await;
     let schedules = queue.schedules().await.unwrap();
     let [cron, period, rare] = &schedules[..] else {
         panic!("{schedules:?}")
