@@ -10,6 +10,8 @@ use dchan_report::internal::{MoveReport, Obstacle};
 use super::{Kind, Trouble, count, jobs_command, list, queue_command, shell_quoted};
 use crate::overview::parts::Parts;
 
+/// The name under which a node reports a directory of local queues that it cannot list. No queue can have it.
+const UNKNOWN_QUEUES: &str = "*";
 /// The step after an import, for a directory whose jobs its node would otherwise still move.
 const MOVE_AWAY: &str = "If both succeed, move that directory out of the data directory before the node starts again, \
                          or the jobs are doubled. Keep it until they are done.";
@@ -104,12 +106,23 @@ fn unlisted(node: &str, queues: usize) -> Trouble {
 fn obstructed(node: &str, local: &MoveReport, obstacle: &Obstacle) -> Trouble {
     // The causes are not shortened, because they may contain instructions.
     let trouble = match obstacle {
+        Obstacle::Waiting(cause) if local.queue == UNKNOWN_QUEUES => {
+            return unreadable(node, &local.dir, cause);
+        }
         Obstacle::Waiting(cause) => waiting(node, local, cause),
         Obstacle::Refused(cause) => refused(node, local, cause),
         Obstacle::Damaged(cause) => damaged(node, local, cause),
         Obstacle::Copies => copies(node, local),
     };
     trouble.on("node", node).on("channel", &local.queue)
+}
+
+/// There is no name to export, so the only way out is to fix the cause.
+fn unreadable(node: &str, dir: &str, cause: &str) -> Trouble {
+    Trouble::new(Kind::MoveWaits, format!("{node} cannot look for local queues"))
+        .on("node", node)
+        .why(format!("“{cause}” Any jobs in {dir} move as soon as it can be read."))
+        .todo("Fix the reported error. Keep that directory: it may hold jobs.")
 }
 
 fn waiting(node: &str, local: &MoveReport, cause: &str) -> Trouble {
@@ -277,6 +290,15 @@ mod tests {
         let steps =
             ["data directories and room", "stop that node", EXPORT, IMPORT, AWAY, "Keep it"];
         assert_in_order(&trouble.todo, &steps);
+    }
+
+    #[test]
+    fn a_directory_that_cannot_be_listed_is_kept_and_not_exported() {
+        let obstacle = Obstacle::Waiting("permission denied".into());
+        let trouble = only(vec![MoveReport { queue: "*".into(), ..mails(Some(obstacle)) }]);
+        assert_eq!(trouble.on, ["node/a:1"]);
+        assert!(trouble.why.contains("permission denied"), "{trouble:?}");
+        assert!(trouble.todo.contains("Keep") && !trouble.todo.contains("export"), "{trouble:?}");
     }
 
     #[test]
