@@ -180,8 +180,8 @@ impl Peer {
     }
 
     /// Keeps finished jobs of a lane, and reports them in this connection and in later ones until the peer has
-    /// answered. Does nothing if the process that opened the lane is gone.
-    /// `epoch`: the last connection of the lane.
+    /// answered. Does nothing if the process that opened the lane is gone. `epoch`: the last connection of the
+    /// lane.
     pub(in crate::peers) fn keep_late(&self, epoch: Epoch, lane: LaneId, jobs: &RangeSet<u64>) {
         let mut incoming = self.incoming.lock();
         if incoming.is_current(epoch) {
@@ -206,7 +206,13 @@ impl Peer {
         let incoming = self.incoming.lock();
         let mut controls = Vec::new();
         controls.extend(incoming.late.all_unanswered().into_iter().map(Control::LateDone));
-        controls.extend(incoming.tombstones().into_iter().map(Control::Closed));
+
+        for closed in incoming.tombstones() {
+            // A peer that still has the lane gives its verdicts only after the end, so it is asked again.
+            let repeated = incoming.late.unanswered(closed.lane);
+            controls.push(Control::Closed(closed));
+            controls.extend(repeated.into_iter().map(Control::LateDone));
+        }
         controls
     }
 
