@@ -8,7 +8,6 @@ pub use crate::{
         files, fs, owner, retry, secrets, suspend,
     },
     inline_polled::{InlinePolled, Schedule},
-    log::clamp_setting,
     pattern::{ANY_PART, ANY_REST, check_pattern, check_subject, check_topic, intersection},
     peers::PROXIED_TAG,
     text::{escaped, is_invisible, is_unprintable},

@@ -162,7 +162,7 @@ impl fmt::Display for ErrorChain<'_> {
 }
 
 /// Clamps the value of the setting `name` to `range`, and logs a warning if the value was out of range.
-pub fn clamp_setting<T: Copy + Ord + std::fmt::Debug>(
+pub(crate) fn clamp_setting<T: Copy + Ord + std::fmt::Debug>(
     name: &str,
     value: T,
     range: std::ops::RangeInclusive<T>,

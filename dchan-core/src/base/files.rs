@@ -91,12 +91,6 @@ impl DirLock {
     pub fn note(&self) -> io::Result<Vec<u8>> {
         self.0.read_up_to(MAX_NOTE_LEN, HOLDER_LEN as u64)
     }
-
-    /// Leaves a note for later lock holders. The note is not fsynced.
-    pub fn set_note(&self, note: &[u8]) -> io::Result<()> {
-        self.0.write_at(note, HOLDER_LEN as u64)?;
-        self.0.set_len((HOLDER_LEN + note.len()) as u64)
-    }
 }
 
 impl Drop for DirLock {
@@ -174,9 +168,9 @@ mod tests {
     }
 
     #[test]
-    fn a_note_stays_until_an_earlier_release_takes_the_lock() {
+    fn taking_the_lock_leaves_a_note_as_it_is() {
         let dir = tempfile::tempdir().unwrap();
-        DirLock::acquire(dir.path()).unwrap().set_note(b"a note").unwrap();
+        std::fs::write(dir.path().join(LOCK), format!("{:<19}\na note", 4711)).unwrap();
         let lock = DirLock::acquire(dir.path()).unwrap();
         assert_eq!(lock.note().unwrap(), b"a note");
         drop(lock);

@@ -6,7 +6,6 @@ use std::{
     fs::{self, OpenOptions, TryLockError},
     io,
     path::Path,
-    time::SystemTime,
 };
 
 use super::{
@@ -191,15 +190,6 @@ pub fn exists(path: &Path) -> bool {
 /// Returns whether a directory is known to exist.
 pub fn is_dir(path: &Path) -> bool {
     simulated(|disk| disk.is_dir(path)).unwrap_or_else(|| path.is_dir())
-}
-
-/// Returns the time of the last modification, if it is known.
-pub fn modified(path: &Path) -> Option<SystemTime> {
-    // A simulated file system keeps no times.
-    if environment::current().is_some() {
-        return None;
-    }
-    fs::metadata(path).ok()?.modified().ok()
 }
 
 /// Lists the names in a directory, in any order.
