@@ -31,14 +31,14 @@ fn credit_that_permits_hold_goes_back_with_the_last_one() {
     assert_eq!((want.returned_messages, want.returned_bytes, want.wanting), (3, 0, false));
     assert!(!lane.unreserve(first) && !lane.has_frames_for(1));
     assert!(lane.unreserve(second) && lane.has_frames_for(1));
-    // The last permit is used, so that only the rest of its credit is returned.
+    // The last permit is used, so that only the rest of its credit is returned, less that for one message.
     send(&mut lane, b"abc");
     let frames = polled(&mut lane, 1);
     let [LaneFrame::Data(..), LaneFrame::Want(want)] = &frames[..] else {
         panic!("{frames:?}")
     };
-    assert_eq!((want.returned_messages, want.returned_bytes), (4, 97));
-    assert!(lane.credit() == 0 && !lane.has_frames_for(1));
+    assert_eq!((want.returned_messages, want.returned_bytes), (3, 96));
+    assert!(lane.credit() == 1 && !lane.has_frames_for(1));
 }
 
 #[test]

@@ -240,7 +240,7 @@ fn the_text_keeps_the_rules_of_the_format() {
     assert_eq!(value("dchan_raft_malformed_total", &[("what", "answer")]), 0.5);
     let states =
         ["dchan_waiting_jobs", "dchan_delayed_jobs", "dchan_running_jobs", "dchan_failed_jobs"];
-    let jobs = states.map(|state| value(state, &[("namespace", "mails")]));
+    let jobs = states.map(|state| value(state, &[("namespace", "mails"), ("replicated", "true")]));
     assert_eq!(jobs, [22.0, 23.0, 24.0, 25.0]);
 }
 

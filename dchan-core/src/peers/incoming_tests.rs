@@ -140,7 +140,7 @@ async fn what_still_comes_of_a_process_that_is_gone_is_nothing_to_the_next() {
     peer.on_lane_frame(1, LANE, LaneFrame::Attach(given_up).encode_plain().unwrap())
         .unwrap();
     assert_eq!(open_and_closed(&peer), (1, 0), "the new lane goes on");
-    assert_eq!(outbox.metrics().control, 1, "its answer, and nothing of the old one");
+    assert_eq!(outbox.metrics().control, 2, "its kind and its answer, and nothing of the old one");
     peer.on_lane_frame(2, LANE, frame(0, 0, &[2])).unwrap();
     assert_eq!(open_and_closed(&peer), (1, 0));
     goodbye(2);

@@ -73,13 +73,18 @@ async fn a_call_is_answered_by_a_stream() {
 /// Within a process, a message is encoded only if sender and receiver have types of their own.
 #[tokio::test(start_paused = true)]
 async fn senders_pass_between_types_within_a_process() {
-    type Other = (u64, Sender<u64>);
+    #[derive(Serialize, Deserialize)]
+    struct Other {
+        lines: Sender<u64>,
+        from: u64,
+    }
+
     let (_network, a, b) = two().await;
     let (sender, mut uploads) = a.channel();
     let upload = move |from| ready(Tail { from, lines: sender.clone() });
     let upload = a.serve("upload", upload).await.unwrap();
     let client: Client<u64, Other> = a.client("upload").await.unwrap();
-    let (from, lines) = soon("an answer", client.call(7)).await.unwrap();
+    let Other { lines, from } = soon("an answer", client.call(7)).await.unwrap();
     lines.send(from).await.unwrap();
     drop((lines, upload));
     assert_eq!(rest(&mut uploads).await, [7]);
@@ -88,13 +93,13 @@ async fn senders_pass_between_types_within_a_process() {
     let tail = a.serve("tail", tail).await.unwrap();
     let client: Client<Other, ()> = a.client("tail").await.unwrap();
     let (lines, mut received) = a.channel();
-    soon("an answer", client.call((8, lines))).await.unwrap();
+    soon("an answer", client.call(Other { lines, from: 8 })).await.unwrap();
     assert_eq!(rest(&mut received).await, [8]);
 
     let mut worker = a.worker::<Tail>("jobs").await.unwrap();
     let jobs = a.sender::<Other>("jobs").at_least_once().await.unwrap();
     let (lines, mut received) = a.channel();
-    jobs.send((9, lines)).await.unwrap();
+    jobs.send(Other { lines, from: 9 }).await.unwrap();
     for attempt in 1..=3 {
         let job = soon("a job", worker.recv()).await.unwrap().unwrap();
         job.lines.send(job.from).await.unwrap();

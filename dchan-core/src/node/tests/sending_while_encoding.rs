@@ -34,7 +34,7 @@ impl Serialize for Meddler {
             drop(permits.pop());
             assert!(permits.pop().is_none_or(|permit| permit.send(plain(9)).is_err_and(never)));
         }
-        serializer.serialize_newtype_struct("Meddler", &self.0)
+        (self.0,).serialize(serializer)
     }
 }
 

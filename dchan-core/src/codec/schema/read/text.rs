@@ -113,7 +113,8 @@ impl<'de> Input<'de> {
             return Ok(None);
         };
         let Some((text, rest)) = form.read(start) else {
-            return misfit("it is not the uuid or address that its sender has announced");
+            // The note was made from another value of the type. The schema still describes this one.
+            return Ok(None);
         };
 
         self.bytes = Postcard::from_bytes(rest);
