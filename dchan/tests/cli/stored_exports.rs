@@ -80,7 +80,8 @@ fn copies_are_exported_unless_they_were_taken_over() {
         assert_same_jobs(&found, &format!("0.8.0/local/copies/node-1-{name}.jsonl"));
     }
 
-    for (name, ids) in [("held", [41, 42]), ("taken", [31, 32])] {
+    // The copies of `taken` have arrived in this order.
+    for (name, ids) in [("held", [41, 42]), ("taken", [32, 31])] {
         let found = export("0.3.0/copies/node-2", name);
         let found_ids: Vec<_> = found.iter().map(|job| job["id"].clone()).collect();
         assert_eq!(found_ids, ids.map(|id| json!(format!("{id:032x}"))));
