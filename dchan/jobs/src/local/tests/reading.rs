@@ -12,6 +12,7 @@ use crate::{
         record::{Record, StoredState},
         replay::Log,
         segment::file_name,
+        watermark::Watermark,
     },
 };
 
@@ -138,8 +139,11 @@ fn a_flipped_bit_anywhere_is_damage_and_loses_no_job() {
         let whole = fs::read(&path).unwrap();
 
         // The last record of the log only says what was fsynced before it.
-        let unsynced = if segment == 3 { 18 } else { 0 };
-        for at in 0..whole.len() - unsynced {
+        let mut fsynced = whole.len();
+        if segment == 3 {
+            fsynced = Watermark::read(&dir).unwrap().unwrap().len as usize;
+        }
+        for at in 0..fsynced {
             let mut bytes = whole.clone();
             bytes[at] ^= 1 << (at % 8);
             fs::write(&path, bytes).unwrap();
