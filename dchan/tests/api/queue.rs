@@ -169,7 +169,7 @@ async fn what_was_done_while_the_queue_was_down_runs_again_if_its_worker_is_kill
     }
     let queue = WAIT.soon("the queue", cluster.node(0).jobs::<u32>("q")).await.unwrap();
     let job = next(&mut workers[1]).await;
-    assert_eq!((*job, job.attempt()), (first, 2));
+    assert_eq!((*job, job.attempt()), (first, 1), "nobody knows that it had begun");
     job.done();
     has(&queue, [0; 4]).await;
 }

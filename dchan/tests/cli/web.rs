@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use crate::cli::{
     process::{Cluster, PATIENCE, free_addresses, until},
-    replicated::{ok, work},
+    replicated::{ok, one, work},
 };
 
 const TOKEN: &str = "only-for-these-tests-0123";
@@ -79,7 +79,7 @@ fn a_plain_node_answers_probes() {
 
 #[test]
 fn every_command_that_stays_takes_the_option_but_not_the_variable() {
-    let cluster = Cluster::start();
+    let (cluster, _founder) = one();
     let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let start = |command: &str, http: &[&str]| {
         let mut program = cluster.program();

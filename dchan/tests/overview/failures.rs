@@ -107,10 +107,17 @@ async fn a_worker_is_blamed_for_jobs_that_others_complete() {
     work(&cluster, 2, |_| None).await;
 
     // Jobs must keep coming. On a slow machine, retries trip the circuit breaker before enough different jobs have failed.
+    // They come several at a time, because single jobs may all go to the same idle worker.
+    let pushing = async {
+        for first in (0..u32::MAX).step_by(10) {
+            queue.push_all(first..first + 10).await.unwrap();
+        }
+    };
+
     let mut overview = cluster.node(0).overview();
     let blamed = tokio::select! {
         blamed = trouble(&mut overview, "worker-fails") => blamed,
-        () = push(&queue, 0..u32::MAX) => unreachable!("the wait has a deadline"),
+        () = pushing => unreachable!("the wait has a deadline"),
     };
     assert_eq!(blamed.what, "node-1:7001 fails every job of q");
     assert!(blamed.why.ends_with(": “out of memory at job <*>”."), "{blamed:?}");
