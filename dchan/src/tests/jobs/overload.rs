@@ -294,16 +294,12 @@ async fn a_bound_holds_for_64_tasks_through_failovers() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_backup_has_the_bounds_and_keeps_version_1_without_them() {
+async fn a_backup_has_the_bounds() {
     let (cluster, queue) = start().await;
     let node = cluster.node(CLIENT);
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("backup");
     queue.push_all(0..3).await.unwrap();
-    node.jobs::<u32>("q").at_most(None).await.unwrap();
-    node.backup(&file).await.unwrap();
-    assert!(std::fs::read(&file).unwrap().starts_with(b"dchan backup\n\x01"));
-
     node.jobs::<u32>("q").at_most(2).await.unwrap();
     node.backup(&file).await.unwrap();
     let (other, queue) = start().await;

@@ -123,23 +123,15 @@ async fn a_time_follows_the_clock_of_the_cluster() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_first_new_option_needs_all_founders_and_fails_no_other_push() {
+async fn the_first_push_with_attempts_needs_only_a_majority() {
     let (cluster, queue) = start().await;
     let down = (leader(&cluster, &queue).await + 1) % 3;
     cluster.kill(down).await;
-    let (new, plain) = tokio::join!(queue.push(0).attempts(2), queue.push(1));
-    assert!(
-        matches!(&new, Err(PushError::NoQuorum { reason, .. }) if reason.contains(&format!("node-{down}:"))),
-        "{new:?}"
-    );
-    assert!(matches!(plain, Ok(PushOutcome::Added(_))));
-    cluster.restart(down).await;
-    Wait::at_most(LONG)
-        .until_async("a push with the option", async || queue.push(2).attempts(2).await.is_ok())
-        .await;
-    cluster.kill(down).await;
-    queue.push(3).attempts(2).await.unwrap();
-    assert_eq!(queue.counts().await.unwrap().waiting, 3);
+
+    let (own, plain) = tokio::join!(queue.push(0).attempts(2), queue.push(1));
+    assert!(matches!(own, Ok(PushOutcome::Added(_))), "{own:?}");
+    assert!(matches!(plain, Ok(PushOutcome::Added(_))), "{plain:?}");
+    assert_eq!(queue.counts().await.unwrap().waiting, 2);
     assert!(matches!(queue.push(4).attempts(0).await, Err(PushError::Refused { .. })));
 }
 

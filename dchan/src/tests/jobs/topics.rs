@@ -189,7 +189,7 @@ async fn the_subscription_that_would_stop_a_topic_is_refused() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn first_publishes_beside_a_silent_founder_hold_up_no_push() {
+async fn first_publishes_beside_a_silent_founder_succeed_and_hold_up_no_push() {
     let (cluster, queue) = start().await;
     let topic = topic(&cluster.node(CLIENT), "t").await;
     cluster.isolate((leader(&cluster, &queue).await + 1) % FOUNDERS.len());
@@ -197,7 +197,7 @@ async fn first_publishes_beside_a_silent_founder_hold_up_no_push() {
     let rounds = (0..20).map(async |job| tokio::join!(topic.publish(job), queue.push(job)));
     let rounds = timeout(SECOND * 3, join_all(rounds)).await.expect("the pushes were held up");
     for (published, pushed) in rounds {
-        assert!(matches!(published, Err(PushError::NoQuorum { .. })));
+        published.unwrap();
         pushed.unwrap();
     }
 }

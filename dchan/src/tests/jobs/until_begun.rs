@@ -162,13 +162,12 @@ async fn a_busy_key_is_not_starved() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn it_needs_a_key_and_excludes_replace_but_needs_no_later_format() {
+async fn it_needs_a_key_and_excludes_replace_and_needs_only_a_majority() {
     let (cluster, queue) = start().await;
     for push in [queue.push(0).until_begun(), refresh(&queue, 0).replace()] {
         assert!(matches!(push.await, Err(PushError::Refused { .. })));
     }
 
-    // A later format could not begin without this founder.
     let follower = (leader(&cluster, &queue).await + 1) % 3;
     cluster.kill(follower).await;
     assert!(is_added(refresh(&queue, 1)).await);
