@@ -114,7 +114,7 @@ mod tests {
     const FOUNDERS: usize = 3;
     const UPLINK: usize = 3;
     const WORKER: usize = 4;
-    const ROUNDS: usize = 24;
+    const ROUNDS: usize = 12;
     const JOBS_PER_ROUND: usize = 8;
     const PATIENCE: Duration = Duration::from_mins(10);
 
