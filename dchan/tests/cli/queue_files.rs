@@ -129,7 +129,7 @@ mod small_disk {
                     Err(error) => break error,
                 }
             };
-            assert!(matches!(refusal, PushError::Disk { .. }), "{refusal}");
+            assert!(refusal.to_string().contains("the disks of the founders"), "{refusal}");
         }
         node.shutdown().await.unwrap();
         pushed
@@ -172,7 +172,8 @@ mod small_disk {
     #[test]
     fn a_founder_whose_disk_a_queue_has_filled_restarts_and_is_drained() {
         let cluster = Cluster::of::<1>();
-        let Some((_holder, data)) = mount(&cluster.data(0), 32) else {
+        // A replica keeps 48 MiB free.
+        let Some((_holder, data)) = mount(&cluster.data(0), 64) else {
             return not_tested(
                 "mounting is not permitted here: the reserve is tested only on a disk in memory",
             );
