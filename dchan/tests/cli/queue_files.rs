@@ -129,6 +129,7 @@ mod small_disk {
                     Err(error) => break error,
                 }
             };
+            assert!(matches!(refusal, PushError::Disk { .. }), "{refusal}");
             assert!(refusal.to_string().contains("the disks of the founders"), "{refusal}");
         }
         node.shutdown().await.unwrap();
