@@ -7,20 +7,20 @@ use dchan_simulation::{
     sweep, take_turns,
 };
 
-// The seeds of the first two scenarios are chosen so that most goals of the coverage are reached by two of them.
-/// Those from 2000 on have subjects.
-const MIXED_SEEDS: [u64; 14] = [1, 2, 6, 10, 19, 33, 39, 55, 56, 57, 2000, 2001, 2002, 2003];
-/// Most from 3000 on have the short lease, or founders with leases of both lengths. The last two are for a recovery.
-const REPLICATED_SEEDS: [u64; 16] =
-    [7, 9, 11, 22, 176, 177, 181, 185, 189, 3001, 3002, 3003, 3007, 3011, 4_200_012, 4_200_013];
+// The seeds of the first two scenarios are chosen so that most goals of the coverage are reached by two of them. From 2000
+// on, plans have subjects and all kinds of leases.
+const MIXED_SEEDS: [u64; 12] =
+    [2000, 2003, 2006, 2007, 2009, 2015, 2026, 2030, 2038, 2039, 2045, 2048];
+const REPLICATED_SEEDS: [u64; 14] =
+    [3006, 3018, 3021, 3023, 3026, 3030, 3031, 3032, 3033, 3037, 3042, 3044, 3045, 3046];
 const OPERATOR_SEEDS: Range<u64> = 10_000..10_008;
 const RESTORE_SEEDS: Range<u64> = 8..16;
-const MOVE_SEEDS: Range<u64> = 2000..2006;
+const MOVE_SEEDS: Range<u64> = 2001..2006;
 /// A change of the code changes what each seed does, so a rare goal of the coverage can take some of these as well.
 const SPARE_SEEDS: Range<u64> = 5000..5400;
 
-/// In seed 23, only the memory of the leader holds large jobs back. In most seeds, another limit is reached first.
-const APPLICATION_SEEDS: [u64; 4] = [0, 1, 2, 23];
+/// Seed 3 spreads its large jobs over 30 queues, so that the share of a single queue is not the limit.
+const APPLICATION_SEEDS: Range<u64> = 0..4;
 const INCIDENT_SEEDS: Range<u64> = 0..3;
 const LIGHT_SENDER_SEEDS: Range<u64> = 10..18;
 
