@@ -12,6 +12,9 @@
 //!
 //! You can kill the device or the central founders at any time, and start them again. The central queue gets each
 //! accepted line once. As any job, it can run twice there if its worker is lost.
+//!
+//! The order has a price: each job waits for the commits of the one before, so a device forwards tens of jobs a second. For
+//! more, put many readings into one job.
 
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "this is what it is for")]
 
