@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use dchan_core::{CallError, HeadersError, NamespaceError, OpenError};
+use dchan_core::{HeadersError, NamespaceError, OpenError};
 
 /// The error returned when a queue cannot be opened.
 #[derive(Debug, thiserror::Error)]
@@ -113,16 +113,9 @@ impl<T> fmt::Debug for PushError<T> {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum QueueError {
-    /// A node did not answer. No operation returns this: they return [`NoQuorum`](Self::NoQuorum) or
-    /// [`Unconfirmed`](Self::Unconfirmed) if the leader does not answer.
-    #[error("it did not answer: {0}")]
-    NoAnswer(CallError),
     /// The request was refused. The message gives the reason and the remedy.
     #[error("{0}")]
     Refused(String),
-    /// A node does not support the request. No operation returns this, as all nodes of a cluster have one protocol.
-    #[error("the node does not support the request")]
-    Unsupported,
     /// No leader of the [replicated queues](super::ReplicatedQueue) has answered. Nothing was
     /// changed.
     #[error("{0}")]
