@@ -13,7 +13,7 @@ use dchan_core::{
     internal::{environment, fs, retry::RetryPolicy},
 };
 use dchan_report::internal::{MoveReport, Obstacle};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 
 use super::{
@@ -36,6 +36,8 @@ const MAX_PAGE_JOBS: usize = 1000;
 const MAX_PAGE_BYTES: usize = 1 << 20;
 /// The delay after an error.
 pub(super) const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// How long errors must last before they are logged. At the start of a cluster, some founders are always late.
+const WARNING_DELAY: Duration = Duration::from_secs(10);
 /// How often a mover that has nothing left to send looks whether a pause has ended, or the directory is gone.
 const WATCH_PERIOD: Duration = Duration::from_secs(2);
 /// How long a receipt outlasts the move of its job. Another node may have the same job, after a failover of its push.
@@ -48,6 +50,8 @@ pub(super) struct Mover {
     replicated: Arc<Replicated>,
     dir: LocalDir,
     report: MoveReport,
+    /// Since when each step has failed.
+    failing_since: Option<Instant>,
     log: LogLimit,
 }
 
@@ -97,7 +101,7 @@ impl Mover {
             dir: dir.path.display().to_string(),
             ..MoveReport::default()
         };
-        let this = Self { replicated, dir, report, log: LogLimit::default() };
+        let this = Self { replicated, dir, report, failing_since: None, log: LogLimit::default() };
         this.publish();
         this
     }
@@ -135,7 +139,9 @@ impl Mover {
             }
         };
 
-        self.set_obstacle(obstacle);
+        self.warn_of(&obstacle);
+        self.report.obstacle = Some(obstacle);
+        self.publish();
         self.wait_until_removed().await
     }
 
@@ -316,34 +322,36 @@ impl Mover {
     async fn check<T>(&mut self, result: Result<T, StepError>) -> Result<Option<T>, Stopping> {
         match result {
             Ok(value) => {
+                self.failing_since = None;
                 self.report.obstacle = None;
                 self.publish();
                 Ok(Some(value))
             }
             Err(StepError::Stopping) => Err(Stopping),
             Err(error) => {
-                self.set_obstacle(Obstacle::Waiting(error.to_string()));
+                let obstacle = Obstacle::Waiting(error.to_string());
+                if self.failing_since.get_or_insert_with(Instant::now).elapsed() >= WARNING_DELAY {
+                    self.warn_of(&obstacle);
+                }
+                self.report.obstacle = Some(obstacle);
+                self.publish();
+
                 self.pause(RETRY_DELAY).await?;
                 Ok(None)
             }
         }
     }
 
-    fn set_obstacle(&mut self, obstacle: Obstacle) {
-        let (kind, cause) = match &obstacle {
+    fn warn_of(&self, obstacle: &Obstacle) {
+        let (kind, cause) = match obstacle {
             Obstacle::Waiting(cause) => ("waiting", cause.as_str()),
             Obstacle::Refused(cause) => ("refused", cause.as_str()),
             Obstacle::Damaged(cause) => ("damaged", cause.as_str()),
             Obstacle::Copies => ("copies", "they are copies, whose jobs may be finished"),
         };
-        if self.report.obstacle.as_ref() != Some(&obstacle)
-            && let Some(held) = self.log.pass(kind)
-        {
+        if let Some(held) = self.log.pass(kind) {
             warn!(queue = %self.dir.name, dir = ?self.dir.path, cause, suppressed = held.lines(), "jobs of a local queue stay on this disk: `dchan top` names the way out");
         }
-
-        self.report.obstacle = Some(obstacle);
-        self.publish();
     }
 
     fn publish(&self) {
