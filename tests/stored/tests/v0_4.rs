@@ -24,6 +24,7 @@ const ORDER: [(u128, Priority, Option<&str>); 4] = [
     (4, Priority::High, Some("bolt")),
 ];
 
+#[expect(clippy::disallowed_methods, reason = "a tick is a time of the wall clock")]
 #[tokio::test]
 async fn everything_in_the_directories_is_found() {
     let founders = Founders::start("0.4.0", NAMED_ADDRS).await;
