@@ -52,6 +52,8 @@ pub(super) struct Mover {
     report: MoveReport,
     /// Since when each step has failed.
     failing_since: Option<Instant>,
+    /// Whether the present obstacle is logged.
+    has_warned: bool,
     log: LogLimit,
 }
 
@@ -101,7 +103,14 @@ impl Mover {
             dir: dir.path.display().to_string(),
             ..MoveReport::default()
         };
-        let this = Self { replicated, dir, report, failing_since: None, log: LogLimit::default() };
+        let this = Self {
+            replicated,
+            dir,
+            report,
+            failing_since: None,
+            has_warned: false,
+            log: LogLimit::default(),
+        };
         this.publish();
         this
     }
@@ -323,6 +332,7 @@ impl Mover {
         match result {
             Ok(value) => {
                 self.failing_since = None;
+                self.has_warned = false;
                 self.report.obstacle = None;
                 self.publish();
                 Ok(Some(value))
@@ -342,16 +352,17 @@ impl Mover {
         }
     }
 
-    fn warn_of(&self, obstacle: &Obstacle) {
-        let (kind, cause) = match obstacle {
-            Obstacle::Waiting(cause) => ("waiting", cause.as_str()),
-            Obstacle::Refused(cause) => ("refused", cause.as_str()),
-            Obstacle::Damaged(cause) => ("damaged", cause.as_str()),
-            Obstacle::Copies => ("copies", "they are copies, whose jobs may be finished"),
-        };
-        if let Some(held) = self.log.pass(kind) {
-            warn!(queue = %self.dir.name, dir = ?self.dir.path, cause, suppressed = held.lines(), "jobs of a local queue stay on this disk: `dchan top` names the way out");
+    fn warn_of(&mut self, obstacle: &Obstacle) {
+        if self.has_warned {
+            return;
         }
+        self.has_warned = true;
+
+        let cause = match obstacle {
+            Obstacle::Waiting(cause) | Obstacle::Refused(cause) | Obstacle::Damaged(cause) => cause,
+            Obstacle::Copies => "they are copies, whose jobs may be finished",
+        };
+        warn!(queue = %self.dir.name, dir = ?self.dir.path, cause, "jobs of a local queue stay on this disk: `dchan top` names the way out");
     }
 
     fn publish(&self) {
