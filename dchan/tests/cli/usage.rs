@@ -83,7 +83,7 @@ fn wrong_usage_is_named() {
         (&["push", "q", "--local"], "as its own founder"),
         (&["-v", "push", "q", "--copies", "1"], "Each founder has a copy"),
         (&["push", "q", "--copies=1"], "Each founder has a copy"),
-        (&["jobs", "--forget", "127.0.0.1:1"], "--export --from DIR"),
+        (&["jobs", "--forget", "127.0.0.1:1"], "--export --from DATA/queues"),
         (&["send", "x", "--local"], "unexpected argument '--local'"),
         (&["push", "q", "--ids", ID, "--id", ID], "--ids"),
         (&["push", "q", "--after-batch", ID, "--after", "1s"], "--after <TIME>"),

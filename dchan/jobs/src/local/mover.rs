@@ -116,8 +116,15 @@ impl Mover {
     }
 
     pub(super) async fn run(mut self) {
-        if self.move_or_watch().await.is_ok() {
-            self.replicated.moves.forget(&self.report.dir);
+        match self.move_or_watch().await {
+            Ok(()) => self.replicated.moves.forget(&self.report.dir),
+            // A process that runs only for a moment is never seen in `dchan top`.
+            Err(Stopping)
+                if !self.has_warned && self.report.left != Some(0) && !self.dir.has_copies =>
+            {
+                warn!(queue = %self.dir.name, dir = ?self.dir.path, jobs = self.report.left, "jobs of a local queue stay on this disk: run a node with this data directory until they have moved");
+            }
+            Err(Stopping) => {}
         }
     }
 

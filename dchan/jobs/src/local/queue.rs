@@ -117,6 +117,11 @@ impl LocalQueue {
         self.log.damage.as_deref()
     }
 
+    /// Returns whether the queue has a pause of its own, which no export has.
+    pub fn is_paused(&self) -> bool {
+        self.pause.is_some()
+    }
+
     /// Reads the selected jobs in push order. None of them is running: a last attempt without an outcome has failed.
     pub fn jobs(
         &self,

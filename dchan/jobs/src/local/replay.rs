@@ -8,6 +8,7 @@ use std::{
 
 use bytes::Bytes;
 use dchan_core::{JobId, internal::fs};
+use tracing::warn;
 
 use super::{
     record::{self, HEADER_LEN, JobRecord, Record, StoredState},
@@ -54,6 +55,14 @@ impl Log {
     pub(super) fn read(dir: &Path, knows_oldest: bool) -> io::Result<Self> {
         let watermark = Watermark::read(dir)?;
         let numbers = segments_in_use(dir, watermark)?;
+
+        // Earlier releases have opened such a queue too, and have removed the file themselves on a full disk.
+        if watermark.is_none() && knows_oldest {
+            warn!(
+                ?dir,
+                "the watermark of a local queue is missing or damaged, so a loss of its first or last jobs cannot be detected"
+            );
+        }
 
         let mut replay =
             Replay { log: Self::default(), jobs: HashMap::new(), watermark, previous: None };

@@ -16,7 +16,7 @@ use super::{
     directory::LocalDir,
     mover::{Mover, RETRY_DELAY},
 };
-use crate::node::{moves::Moves, replicated::Replicated};
+use crate::node::replicated::Replicated;
 
 /// Moves the jobs of the local queues in a data directory, in the background. [`Replicated::moves`] tells how far that is.
 pub fn move_local_queues(replicated: &Arc<Replicated>, data_dir: &Path) {
@@ -28,18 +28,14 @@ pub fn move_local_queues(replicated: &Arc<Replicated>, data_dir: &Path) {
 }
 
 async fn move_all(replicated: Arc<Replicated>, data_dir: PathBuf) {
-    let dirs = tokio::select! {
-        biased;
-        () = replicated.node.closing() => return,
-        dirs = find(&replicated.moves, &data_dir) => dirs,
-    };
-
+    let dirs = find(&replicated, &data_dir).await;
     let movers = dirs.into_iter().map(|dir| Mover::new(replicated.clone(), dir).run());
     join_all(movers).await;
 }
 
-/// Lists the local queues. For as long as that fails, the whole data directory is reported.
-async fn find(moves: &Moves, data_dir: &Path) -> Vec<LocalDir> {
+/// Lists the local queues. For as long as that fails, the whole data directory is reported, until the node stops.
+async fn find(replicated: &Replicated, data_dir: &Path) -> Vec<LocalDir> {
+    let moves = &replicated.moves;
     let shown = data_dir.display().to_string();
     loop {
         let path = data_dir.to_owned();
@@ -56,7 +52,12 @@ async fn find(moves: &Moves, data_dir: &Path) -> Vec<LocalDir> {
                 ..MoveReport::default()
             }),
         }
-        sleep(RETRY_DELAY).await;
+
+        tokio::select! {
+            biased;
+            () = replicated.node.closing() => return Vec::new(),
+            () = sleep(RETRY_DELAY) => {}
+        }
     }
 }
 

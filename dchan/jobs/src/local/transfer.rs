@@ -138,7 +138,7 @@ impl Transfer<'_> {
         Ok(())
     }
 
-    /// Pushes a job whose id or key may be taken. Both jobs were confirmed, so both stay unless they are known to be equal.
+    /// Pushes a job whose id or key may be taken. Both jobs were confirmed, so both stay unless they are equal.
     async fn send_alone(&self, outgoing: &Outgoing) -> Result<(), ClientError> {
         let mut push = outgoing.push(None)?;
         for _ in 0..MAX_CLASHES {
@@ -149,8 +149,8 @@ impl Transfer<'_> {
                 }
                 Outcome::Moved => return Ok(()),
                 Outcome::Known { id, .. } if id != push.job.id => push.job.unique = None,
-                // The id is remembered beyond its job, whose content cannot be compared any more.
-                Outcome::Known { id, state: None } => push.job.id = other_id(id, outgoing.origin),
+                // An id that is remembered beyond its job is an idempotency key, as after an import of this very job.
+                Outcome::Known { state: None, .. } => return Ok(()),
                 Outcome::Known { id, .. } => match self.client.read(self.queue, id).await? {
                     Some((headers, message))
                         if message == outgoing.job.message

@@ -12,9 +12,6 @@ use crate::overview::parts::Parts;
 
 /// The name under which a node reports a directory of local queues that it cannot list. No queue can have it.
 const UNKNOWN_QUEUES: &str = "*";
-/// The step after an import, for a directory whose jobs its node would otherwise still move.
-const MOVE_AWAY: &str = "If both succeed, move that directory out of the data directory before the node starts again, \
-                         or the jobs are doubled. Keep it until they are done.";
 
 /// Returns a problem for each local queue whose jobs do not move.
 pub(super) fn find(parts: &Parts<'_>) -> Vec<Trouble> {
@@ -128,12 +125,10 @@ fn unreadable(node: &str, dir: &str, cause: &str) -> Trouble {
 fn waiting(node: &str, local: &MoveReport, cause: &str) -> Trouble {
     let what = format!("{} on {node} cannot move to the founders now", jobs_of(local));
     let why = format!("“{cause}” They stay in {}, and move as soon as they can.", local.dir);
-
-    // A node that runs could move the same jobs at any moment.
     let todo = format!(
-        "Start founders that have data directories and room, or fix the cause. To move the jobs yourself, first stop that \
-         node. On its machine, run {}. {MOVE_AWAY}",
-        export_and_import(local)
+        "Fix that cause. Only if the founders can never take them, for example without data directories, move the jobs to \
+         another cluster: {}",
+        by_hand(local)
     );
     Trouble::new(Kind::MoveWaits, what).why(why).todo(todo)
 }
@@ -142,8 +137,9 @@ fn refused(node: &str, local: &MoveReport, cause: &str) -> Trouble {
     let what = format!("the founders refuse {} on {node}", jobs_of(local));
     let why = format!("“{cause}” They stay in {}. All others have moved.", local.dir);
     let todo = format!(
-        "Fix the cause, and restart that node. To move the jobs yourself instead, run on its machine {}. {MOVE_AWAY}",
-        export_and_import(local)
+        "If a job is too large, raise `--max-memory` on the founders, or `limits.message` on all nodes, and restart that \
+         node. Otherwise, move the jobs yourself, and correct them in the export: {}",
+        by_hand(local)
     );
     Trouble::new(Kind::MoveRefused, what).why(why).todo(todo)
 }
@@ -153,25 +149,22 @@ fn damaged(node: &str, local: &MoveReport, cause: &str) -> Trouble {
     let why = format!("“{cause}” No job moves, and {} is untouched.", local.dir);
 
     // The export lacks the jobs that cannot be read, so this directory is never deleted.
-    let todo = format!(
-        "To rescue the readable jobs, run on its machine {}. After the import, move that directory out of the data \
-         directory, and keep it: it may hold further jobs.",
-        export_and_import(local)
-    );
+    let todo = format!("To rescue the readable jobs, {} It may hold further jobs.", by_hand(local));
     Trouble::new(Kind::MoveDamaged, what).why(why).todo(todo)
 }
 
 fn copies(node: &str, local: &MoveReport) -> Trouble {
     let what = format!("{node} has copies of another node's local jobs of {}", local.queue);
     let why = format!(
-        "They are in {}, and never move, because some may be finished. They matter only if the disk of that other node is \
-         lost.",
+        "They are in {}, and never move, because some may be finished. They matter only if the disk of the other node, \
+         whose id is in that path, is lost.",
         local.dir
     );
     let todo = format!(
-        "If that disk is lost, run on the machine with the copies {}, which may repeat finished jobs. Delete that \
-         directory only once the other node has moved all its jobs, or the imported ones are done.",
-        export_and_import(local)
+        "If that disk is lost, run on the machine with the copies `{}` and then `{}`, which may repeat finished jobs. Delete \
+         that directory only once the other node has moved all its jobs, or the imported ones are done.",
+        export(local),
+        import(local)
     );
     Trouble::new(Kind::LocalCopies, what).why(why).todo(todo)
 }
@@ -184,12 +177,33 @@ fn jobs_of(local: &MoveReport) -> String {
     }
 }
 
-/// Returns the two commands that move the jobs by hand. A pipe between them would hide a failure of the export.
-fn export_and_import(local: &MoveReport) -> String {
+/// Returns the steps that move the jobs by hand.
+///
+/// The directory goes before the import, so that the node cannot move the same jobs even if the import ends half-way. The
+/// node starts before it, because it may be the only founder.
+fn by_hand(local: &MoveReport) -> String {
+    format!(
+        "stop that node, and run on its machine `{}`. Move that directory out of the data directory, and start the node \
+         again. Then repeat `{}` until it succeeds. Keep the directory.",
+        export(local),
+        import(local)
+    )
+}
+
+/// The jobs pass through a file, because a pipe would hide a failure of the export.
+fn export(local: &MoveReport) -> String {
+    let command = jobs_command(&local.queue, &["--export", "--from", &shell_quoted(&local.dir)]);
+    format!("umask 077; {command} > {}", file_name(local))
+}
+
+fn import(local: &MoveReport) -> String {
+    let command = queue_command("push", &local.queue, &["--import"]);
+    format!("{command} < {}", file_name(local))
+}
+
+fn file_name(local: &MoveReport) -> String {
     let stem = local.queue.replace(|char: char| !char.is_alphanumeric(), "_");
-    let export = jobs_command(&local.queue, &["--export", "--from", &shell_quoted(&local.dir)]);
-    let import = queue_command("push", &local.queue, &["--import"]);
-    format!("`{export} > {stem}.jsonl` and then `{import} < {stem}.jsonl`")
+    format!("{stem}.jsonl")
 }
 
 #[cfg(test)]
@@ -202,9 +216,10 @@ mod tests {
         troubles::{self, CRITICAL, HINT, WARNING},
     };
 
-    const EXPORT: &str = "`dchan jobs mails --export --from /data/queues/mails > mails.jsonl`";
+    const EXPORT: &str =
+        "`umask 077; dchan jobs mails --export --from /data/queues/mails > mails.jsonl`";
     const IMPORT: &str = "`dchan push mails --import < mails.jsonl`";
-    const AWAY: &str = "move that directory out of the data directory before the node starts again";
+    const AWAY: &str = "Move that directory out of the data directory, and start the node again";
 
     fn mails(obstacle: Option<Obstacle>) -> MoveReport {
         MoveReport {
@@ -288,7 +303,7 @@ mod tests {
         assert!(trouble.why.contains("the disks are full"), "{trouble:?}");
 
         let steps =
-            ["data directories and room", "stop that node", EXPORT, IMPORT, AWAY, "Keep it"];
+            ["Fix that cause", "stop that node", EXPORT, AWAY, IMPORT, "Keep the directory"];
         assert_in_order(&trouble.todo, &steps);
     }
 
@@ -302,11 +317,14 @@ mod tests {
     }
 
     #[test]
-    fn refused_jobs_leave_the_data_directory_only_after_their_import() {
+    fn refused_jobs_leave_the_data_directory_before_their_import() {
         let trouble = only(vec![mails(Some(Obstacle::Refused("a job is too large".into())))]);
         assert_eq!((&*trouble.kind, trouble.level), ("move-refused", CRITICAL));
         assert!(trouble.why.contains("a job is too large"), "{trouble:?}");
-        assert_in_order(&trouble.todo, &["restart", EXPORT, IMPORT, AWAY, "Keep it"]);
+        assert_in_order(
+            &trouble.todo,
+            &["--max-memory", "restart", EXPORT, AWAY, IMPORT, "Keep the directory"],
+        );
     }
 
     #[test]
@@ -315,7 +333,10 @@ mod tests {
         let trouble = only(vec![MoveReport { left: None, ..mails(Some(obstacle)) }]);
         assert_eq!((&*trouble.kind, trouble.level), ("move-damaged", CRITICAL));
         assert!(trouble.why.contains("a segment is missing"), "{trouble:?}");
-        assert_in_order(&trouble.todo, &[EXPORT, IMPORT, "keep it"]);
+        assert_in_order(
+            &trouble.todo,
+            &["stop that node", EXPORT, AWAY, IMPORT, "Keep the directory"],
+        );
         assert!(!trouble.todo.to_lowercase().contains("delete"), "{trouble:?}");
     }
 

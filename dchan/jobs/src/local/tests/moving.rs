@@ -224,7 +224,7 @@ async fn a_damaged_queue_is_refused_and_untouched() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn both_jobs_of_a_clash_stay_and_equal_ones_become_one() {
+async fn both_jobs_of_a_clash_stay_and_equal_or_remembered_ones_become_one() {
     let root = tempfile::tempdir().unwrap();
     let cluster = start(root.path()).await;
     let queue = open(&cluster).await;
@@ -239,9 +239,7 @@ async fn both_jobs_of_a_clash_stay_and_equal_ones_become_one() {
         writer.push(1, "equal");
         writer.push(2, &format!("{name} id"));
         writer.push_with_key(keyed_id, &format!("{name} key"), Some("key"));
-        if at == OTHER_HOME {
-            writer.push(9, "remembered id");
-        }
+        writer.push(9, "done");
         let dir = writer.close();
         cluster.restart(at).await;
         until_moved(&dir).await;
@@ -252,10 +250,7 @@ async fn both_jobs_of_a_clash_stay_and_equal_ones_become_one() {
     for job in &jobs {
         texts.push(queue.read(job.id).await.unwrap().unwrap());
     }
-    assert_eq!(
-        texts,
-        ["equal", "first id", "first key", "second id", "second key", "remembered id"]
-    );
+    assert_eq!(texts, ["equal", "first id", "first key", "second id", "second key"]);
     assert_eq!(jobs[1].id, JobId(2));
     assert_eq!(jobs[2].unique.as_deref(), Some("key"));
     assert_eq!(jobs[4].unique, None);

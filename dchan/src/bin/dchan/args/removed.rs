@@ -29,7 +29,7 @@ const REMOVED: [Removed; 3] = [
         command: "jobs",
         option: "--forget",
         step: "No job is out of reach any more. To get the jobs of a node that will not return, run \
-               `dchan jobs NAME --export --from DIR` on its data directory",
+               `dchan jobs NAME --export --from DATA/queues` on its machine",
     },
 ];
 

@@ -89,6 +89,10 @@ impl Files {
                 damage.get_or_insert(Failure::new(Exit::Broken, error));
             }
 
+            if queue.is_paused() {
+                warn!(target: TARGET, dir = ?dir.path, "this local queue is paused, but an import is not: pause the queue before it");
+            }
+
             for (at, (id, job)) in queue.jobs(selection).enumerate() {
                 if dir.has_copies && at == 0 {
                     warn!(target: TARGET, dir = ?dir.path, "the export has copies of another node's jobs, which that node may have finished");
