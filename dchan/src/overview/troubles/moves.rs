@@ -356,9 +356,10 @@ mod tests {
     fn the_commands_can_be_pasted_whatever_the_names_are() {
         let local =
             MoveReport { queue: "-a/$b".into(), dir: "/my data/it's".into(), ..mails(None) };
-        let export = r#"dchan jobs --export --from '/my data/it'"'"'s' -- '-a/$b' > _a__b.jsonl"#;
-        let import = "dchan push --import -- '-a/$b' < _a__b.jsonl";
-        assert_eq!(export_and_import(&local), format!("`{export}` and then `{import}`"));
+        let exporting =
+            r#"umask 077; dchan jobs --export --from '/my data/it'"'"'s' -- '-a/$b' > _a__b.jsonl"#;
+        assert_eq!(export(&local), exporting);
+        assert_eq!(import(&local), "dchan push --import -- '-a/$b' < _a__b.jsonl");
     }
 
     #[test]
