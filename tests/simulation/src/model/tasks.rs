@@ -8,6 +8,7 @@ use dchan::{JobEnd, JobId, JobStatus, NodeId};
 
 use super::{
     Run, Verdict,
+    overload::may_have_large_backlog,
     replicated::may_skip_time,
     require,
     restore::Restored,
@@ -613,7 +614,10 @@ impl<'a> Tasks<'a> {
             starts.entry(tick).or_insert(attempt.period.start);
         }
         for ((tick, _), (next, began)) in starts.iter().zip(starts.iter().skip(1)) {
-            let is_due = has_right_clocks && timeline.is_calm(in_run(*tick)..*began);
+            let period = in_run(*tick)..*began;
+            // A tick is skipped if the other small queues have used up the memory that is kept for them.
+            let may_be_full = may_have_large_backlog(self.run, &period);
+            let is_due = has_right_clocks && timeline.is_calm(period) && !may_be_full;
             require!(
                 next - tick == step || !is_due,
                 "the tick after {:?} is missing",
