@@ -79,7 +79,7 @@ fn a_plain_node_answers_probes() {
 
 #[test]
 fn every_command_that_stays_takes_the_option_but_not_the_variable() {
-    let (cluster, _founder) = one();
+    let cluster = Cluster::start_with_data();
     let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let start = |command: &str, http: &[&str]| {
         let mut program = cluster.program();
