@@ -24,7 +24,6 @@ const ORDER: [(u128, Priority, Option<&str>); 4] = [
     (4, Priority::High, Some("bolt")),
 ];
 
-#[expect(clippy::disallowed_methods, reason = "a tick is a time of the wall clock")]
 #[tokio::test]
 async fn everything_in_the_directories_is_found() {
     let founders = Founders::start("0.4.0", NAMED_ADDRS).await;
@@ -143,7 +142,9 @@ async fn check_schedules(node: &Node, name: String) {
     assert_eq!((&*cron.name, &cron.timing), ("cron", &each_second()));
     assert_eq!((&*period.name, &period.timing), ("period", &every(Duration::from_millis(500))));
     assert_eq!((&*rare.name, &rare.timing, rare.last_job), ("rare", &every(AGES), None));
-    assert!(rare.next > Some(SystemTime::now() + FAR), "{rare:?}");
+    #[expect(clippy::disallowed_methods, reason = "a tick is a time of the wall clock")]
+    let now = SystemTime::now();
+    assert!(rare.next > Some(now + FAR), "{rare:?}");
     assert_eq!(queue.read(cron.last_job.unwrap()).await.unwrap(), Some(mail(2)));
     assert_eq!(queue.counts().await.unwrap().waiting, 2);
 
