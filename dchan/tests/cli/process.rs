@@ -48,6 +48,7 @@ impl Process {
     }
 
     /// A process that writes its stderr to that file.
+    #[cfg(target_os = "linux")]
     pub(crate) fn new(child: Child, stderr: PathBuf) -> Self {
         Self(dchan_test_support::Process::new(child, Some(stderr)))
     }

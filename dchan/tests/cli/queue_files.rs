@@ -6,7 +6,7 @@ use std::{
     process::Stdio,
 };
 
-use crate::cli::process::{Cluster, Process, program, until};
+use crate::cli::process::{Cluster, Process, program};
 
 /// The only founder of a cluster, which keeps its queues in `data`.
 fn founder(cluster: &Cluster, data: &Path) -> Process {
@@ -22,24 +22,6 @@ fn push(cluster: &Cluster, lines: &str) -> Process {
     let mut push = cluster.run(&["push", "jobs"], File::open(input).unwrap().into(), Stdio::null());
     push.wait();
     push
-}
-
-/// Runs a worker until it has printed the first five bytes of so many jobs, and returns these.
-fn work(cluster: &Cluster, jobs: usize) -> Vec<String> {
-    let to = cluster.path("done");
-    let args =
-        ["work", "jobs", "--at-once", "1", "--listen", "127.0.0.1:0", "--peers", &cluster.founder];
-    let mut command = program(&cluster.path("home"));
-    command.args(args).args(["--", "cut", "-c", "1-5"]);
-    let mut worker =
-        cluster.spawn_with(&mut command, Stdio::null(), File::create(&to).unwrap().into());
-    let done = || fs::read_to_string(&to).unwrap().lines().map(String::from).collect::<Vec<_>>();
-    until("the jobs are done", || done().len() >= jobs);
-    worker.signal("-TERM");
-    worker.ends_with(0);
-    let mut done = done();
-    done.sort();
-    done
 }
 
 /// Runs `dchan salvage`, and returns its exit code and all that it has written.
@@ -94,6 +76,7 @@ mod small_disk {
     use dchan_test_support::{Wait, not_tested};
 
     use super::*;
+    use crate::cli::process::until;
 
     /// A disk of so many MiB, which exists as long as the process. `None` if this user may not mount.
     fn mount(at: &Path, size: u32) -> Option<(Process, PathBuf)> {
@@ -188,5 +171,32 @@ mod small_disk {
         assert_eq!(work(&cluster, pushed).len(), pushed);
         until("there is room again", || push(&cluster, &"x".repeat(1_000_000)).wait().success());
         assert!(!node.stderr().contains("Raft has failed"), "{}", node.stderr());
+    }
+
+    /// Runs a worker until it has printed the first five bytes of so many jobs, and returns these.
+    fn work(cluster: &Cluster, jobs: usize) -> Vec<String> {
+        let to = cluster.path("done");
+        let args = [
+            "work",
+            "jobs",
+            "--at-once",
+            "1",
+            "--listen",
+            "127.0.0.1:0",
+            "--peers",
+            &cluster.founder,
+        ];
+        let mut command = program(&cluster.path("home"));
+        command.args(args).args(["--", "cut", "-c", "1-5"]);
+        let mut worker =
+            cluster.spawn_with(&mut command, Stdio::null(), File::create(&to).unwrap().into());
+        let done =
+            || fs::read_to_string(&to).unwrap().lines().map(String::from).collect::<Vec<_>>();
+        until("the jobs are done", || done().len() >= jobs);
+        worker.signal("-TERM");
+        worker.ends_with(0);
+        let mut done = done();
+        done.sort();
+        done
     }
 }

@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use crate::cli::{
     process::{Cluster, PATIENCE, free_addresses, until},
-    replicated::{ok, one, work},
+    replicated::{ok, work},
 };
 
 const TOKEN: &str = "only-for-these-tests-0123";
