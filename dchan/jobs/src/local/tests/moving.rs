@@ -57,7 +57,8 @@ async fn waiting_ids(queue: &ReplicatedQueue<String>) -> Vec<u128> {
 }
 
 /// Kills the node with the local queue, or a founder, again and again during the move. A worker takes the jobs meanwhile,
-/// so that only their receipts can reveal a repeat. A failover may repeat an attempt, but not a job: it would be new.
+/// so that only their receipts can reveal a repeat. A job that is on its way to the worker in two failovers waits
+/// before its next attempt, so only first attempts show the order.
 async fn move_through_kills(seed: u64) {
     const JOBS: u128 = 4_500;
     let root = tempfile::tempdir().unwrap();
@@ -67,13 +68,13 @@ async fn move_through_kills(seed: u64) {
 
     let mut worker = cluster.node(CLIENT).worker::<String>("q").at_once(500).await.unwrap();
     let working = tokio::spawn(async move {
-        let mut texts = Vec::new();
-        while let Ok(job) = tokio::time::timeout(60 * SECOND, worker.recv()).await {
+        let mut runs = Vec::new();
+        while let Ok(job) = tokio::time::timeout(120 * SECOND, worker.recv()).await {
             let job = job.unwrap().unwrap();
-            texts.push(job.parse::<u128>().unwrap());
+            runs.push((job.parse::<u128>().unwrap(), job.attempt()));
             job.done();
         }
-        texts
+        runs
     });
 
     let dir = numbered(root.path(), JOBS);
@@ -95,8 +96,13 @@ async fn move_through_kills(seed: u64) {
     }
 
     assert!(kills > 3, "seed {seed}: the move was over after {kills} kills");
-    let texts = working.await.unwrap();
-    assert!(texts.iter().copied().eq(1..=JOBS), "seed {seed}: {} jobs have run", texts.len());
+    let mut runs = working.await.unwrap();
+    let first_attempts = runs.iter().filter(|(_, attempt)| *attempt == 1);
+    assert!(first_attempts.is_sorted(), "seed {seed}: the jobs are out of order");
+
+    runs.sort_unstable();
+    let texts = runs.iter().map(|(text, _)| *text);
+    assert!(texts.eq(1..=JOBS), "seed {seed}: {} jobs have run", runs.len());
     assert_eq!(queue.counts().await.unwrap(), dchan::JobCounts::default());
 }
 
