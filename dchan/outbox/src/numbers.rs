@@ -1,5 +1,7 @@
 //! Finds the numbers that a job cannot carry. Those of PostgreSQL have any precision, and those of a job have 64 bits.
 
+use dchan_report::internal::{fits_64_bits, numbers_in};
+
 /// A float reproduces each decimal number with this many digits.
 const EXACT_DIGITS: usize = f64::DIGITS as usize;
 
@@ -12,39 +14,14 @@ pub(crate) enum Precision {
 
 /// Checks all numbers in valid JSON, and returns the text for the column `error` if an integer would change.
 ///
-/// An integer is often an id, and then names something else. A long fraction is what any division in SQL returns.
+/// An integer is often an id, and then names something else. A long fraction is what any division in SQL returns. A
+/// long integer that a float reproduces passes, because that is how `jsonb` writes a float such as `1e30`.
 pub(crate) fn check(json: &str) -> Result<Precision, String> {
     let mut precision = Precision::Exact;
-    let mut rest = json;
-
-    // The parser reveals a number only after it has rounded it, so this reads the text.
-    while let Some(start) = rest.bytes().position(|byte| matches!(byte, b'"' | b'-' | b'0'..=b'9'))
-    {
-        rest = &rest[start..];
-        if let Some(string) = rest.strip_prefix('"') {
-            rest = skip_string(string);
-        } else {
-            let len = rest
-                .bytes()
-                .take_while(|byte| matches!(byte, b'0'..=b'9' | b'-' | b'+' | b'.' | b'e' | b'E'))
-                .count();
-            precision = precision.max(check_number(&rest[..len])?);
-            rest = &rest[len..];
-        }
+    for number in numbers_in(json) {
+        precision = precision.max(check_number(number)?);
     }
     Ok(precision)
-}
-
-/// Returns what follows the closing quote.
-fn skip_string(mut rest: &str) -> &str {
-    while let Some((before, after)) = rest.split_once('"') {
-        rest = after;
-        let backslashes = before.bytes().rev().take_while(|byte| *byte == b'\\').count();
-        if backslashes.is_multiple_of(2) {
-            break;
-        }
-    }
-    rest
 }
 
 fn check_number(number: &str) -> Result<Precision, String> {
@@ -64,10 +41,6 @@ fn check_number(number: &str) -> Result<Precision, String> {
         ));
     }
     Ok(Precision::Rounded)
-}
-
-fn fits_64_bits(number: &str) -> bool {
-    number.parse::<u64>().is_ok() || number.parse::<i64>().is_ok()
 }
 
 /// Returns whether a worker that prints the nearest float gets this number back.

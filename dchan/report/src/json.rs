@@ -1,6 +1,7 @@
 //! Converts messages of any type to and from JSON.
 
 mod answer;
+mod numbers;
 mod text;
 mod text_forms;
 mod value;
@@ -13,6 +14,7 @@ use serde::de::{DeserializeSeed, Deserializer, Error, IgnoredAny, MapAccess, Seq
 
 pub use self::{
     answer::JsonAnswer,
+    numbers::{check_integers, fits_64_bits, numbers_in},
     text::{JsonLine, Style, Text},
     text_forms::WithTextForms,
     value::{BOM, Json},

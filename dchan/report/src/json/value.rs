@@ -6,6 +6,8 @@ use serde::{
 };
 use serde_json::Value;
 
+use super::check_integers;
+
 /// The byte order mark (BOM) in UTF-8.
 pub const BOM: &[u8] = "\u{feff}".as_bytes();
 
@@ -20,16 +22,23 @@ impl From<Value> for Json {
 }
 
 impl Json {
-    /// Reads a message, which may begin with a byte order mark. An error says what is wrong, and where in the message.
+    /// Reads a message, which may begin with a byte order mark. An integer must fit into 64 bits.
+    ///
+    /// An error says what is wrong, in words that follow the name of the message, such as `line 3`.
     pub fn read(message: &[u8]) -> Result<Self, String> {
         let message = message.strip_prefix(BOM).unwrap_or(message);
         if message.trim_ascii().is_empty() {
-            return Err("it is empty".into());
+            return Err("is no JSON: it is empty".into());
         }
 
-        serde_json::from_slice(message)
-            .map(Self)
-            .map_err(|error| describe_error(message, &error))
+        let value = serde_json::from_slice(message)
+            .map_err(|error| format!("is no JSON: {}", describe_error(message, &error)))?;
+
+        // Only the text tells a long integer from a float, and few messages need that second look.
+        if has_huge_float(&value) {
+            check_integers(&String::from_utf8_lossy(message))?;
+        }
+        Ok(Self(value))
     }
 
     /// The part at a path: names of fields, and positions in lists, with dots between them. `None` if there is none.
@@ -38,6 +47,18 @@ impl Json {
             Value::Array(items) => items.get(name.parse::<usize>().ok()?),
             value => value.get(name),
         })
+    }
+}
+
+/// Returns whether a value has a float of the size that an integer beyond 64 bits has.
+fn has_huge_float(value: &Value) -> bool {
+    match value {
+        Value::Number(number) => {
+            number.is_f64() && number.as_f64().is_some_and(|float| float.abs() >= i64::MAX as f64)
+        }
+        Value::Array(items) => items.iter().any(has_huge_float),
+        Value::Object(fields) => fields.values().any(has_huge_float),
+        Value::Null | Value::Bool(_) | Value::String(_) => false,
     }
 }
 
@@ -98,10 +119,10 @@ mod tests {
     #[test]
     fn an_error_says_where_it_is() {
         let why = |text: &str| Json::read(text.as_bytes()).unwrap_err();
-        assert_eq!(why(r#"{"a": 1,}"#), "trailing comma at column 9");
-        assert_eq!(why("{\n\"a\" 1}"), "expected `:` at column 5 of its line 2");
-        assert_eq!(why(" "), "it is empty");
-        assert_eq!(why("1 2"), "trailing characters at column 3");
+        assert_eq!(why(r#"{"a": 1,}"#), "is no JSON: trailing comma at column 9");
+        assert_eq!(why("{\n\"a\" 1}"), "is no JSON: expected `:` at column 5 of its line 2");
+        assert_eq!(why(" "), "is no JSON: it is empty");
+        assert_eq!(why("1 2"), "is no JSON: trailing characters at column 3");
     }
 
     #[test]
@@ -121,7 +142,33 @@ mod tests {
     #[test]
     fn an_error_names_another_encoding() {
         let why = Json::read(b"\"K\xe4se\"").unwrap_err();
-        assert!(why.starts_with("it is not UTF-8, as it has the byte 0xe4: "), "{why}");
+        assert!(why.starts_with("is no JSON: it is not UTF-8, as it has the byte 0xe4: "), "{why}");
+    }
+
+    #[test]
+    fn an_integer_is_exact_or_refused() {
+        for text in ["18446744073709551615", "-9223372036854775808", r#"["25000000000000000001"]"#]
+        {
+            let Json(read) = Json::read(text.as_bytes()).unwrap();
+            assert_eq!(read.to_string(), text);
+        }
+
+        for text in [
+            "18446744073709551616",
+            "-9223372036854775809",
+            "100000000000000000000000",
+            r#"{"a": [0.5, {"b": 25000000000000000001}]}"#,
+        ] {
+            let why = Json::read(text.as_bytes()).unwrap_err();
+            assert!(why.starts_with("has an integer of "), "{text}: {why}");
+        }
+    }
+
+    #[test]
+    fn a_huge_number_may_be_written_as_a_float() {
+        for text in ["2.5e19", "25E18", "25000000000000000001.0"] {
+            assert_eq!(Json::read(text.as_bytes()), Ok(Json(2.5e19.into())), "{text}");
+        }
     }
 
     #[test]

@@ -27,7 +27,7 @@ impl Payload {
     /// Parses a message as JSON, which must have the field `key` if that is given. An error says why the message cannot
     /// be sent, in words that follow its name, such as `line 3`.
     pub(crate) fn json(message: &[u8], key: Option<&str>) -> Result<Self, String> {
-        let json = Json::read(message).map_err(|why| format!("is no JSON: {why}"))?;
+        let json = Json::read(message)?;
         match key {
             Some(key) if json.at(key).is_none() => Err(format!("has no field `{key}`")),
             _ => Ok(Self::Json(json)),
