@@ -185,6 +185,27 @@ async fn more_jobs_than_a_page_move_in_their_order() {
 }
 
 #[tokio::test]
+async fn a_job_moves_although_another_one_with_its_id_has_just_been_done() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = start_alone(ADDR, dir.path()).await;
+    let queue = open::<u64>(&node, "numbers").await;
+    queue.push(9000).id(JobId(1)).await.unwrap();
+    next(&mut node.worker::<u64>("numbers").await.unwrap()).await.done();
+    queue.outcome(JobId(1)).await.unwrap();
+    node.shutdown().await.unwrap();
+
+    copy(&recorded("0.8.0/local/numbers/node"), dir.path());
+    let node = start_alone(ADDR, dir.path()).await;
+    until_moved(dir.path()).await;
+
+    let queue = open::<u64>(&node, "numbers").await;
+    assert_eq!(queue.counts().await.unwrap().waiting, 1200);
+    let first = queue.jobs(JobState::Waiting, None, 1).await.unwrap().remove(0);
+    assert_ne!(first.id, JobId(1));
+    assert_eq!(queue.read(first.id).await.unwrap(), Some(1));
+}
+
+#[tokio::test]
 async fn both_jobs_stay_if_two_homes_have_one_id_or_one_key() {
     let root = copy_of("0.8.0/local/two-homes");
     let dirs = ["node-0", "node-1"].map(|name| root.path().join(name));

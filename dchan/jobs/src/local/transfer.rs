@@ -149,8 +149,8 @@ impl Transfer<'_> {
                 }
                 Outcome::Moved => return Ok(()),
                 Outcome::Known { id, .. } if id != push.job.id => push.job.unique = None,
-                // An id that is remembered beyond its job is an idempotency key, as after an import of this very job.
-                Outcome::Known { state: None, .. } => return Ok(()),
+                // The job that had this id is over, so nothing tells whether it was an equal one.
+                Outcome::Known { id, state: None } => push.job.id = other_id(id, outgoing.origin),
                 Outcome::Known { id, .. } => match self.client.read(self.queue, id).await? {
                     Some((headers, message))
                         if message == outgoing.job.message
@@ -179,7 +179,7 @@ impl Transfer<'_> {
     fn warn_of_changes(&self, job: &ExportedJob, push: &Push) {
         let queue = self.queue;
         if push.job.id != job.id {
-            warn!(%queue, job = %job.id, new_id = %push.job.id, "a job has moved under a new id, because another job has its id");
+            warn!(%queue, job = %job.id, new_id = %push.job.id, "a job has moved under a new id, because another job has its id, or has had it");
         }
         if push.job.unique.as_deref() != job.unique.as_deref()
             && let Some(held) = self.log.pass("key")
