@@ -12,13 +12,16 @@
 //! so that it is taken over only once.
 
 pub(crate) mod backup;
+mod supplement;
 
 use std::{collections::BTreeMap, io, time::Duration};
 
 use bytes::Bytes;
 use dchan_core::{JobId, Namespace, internal::retry::RetryPolicy};
+pub use dchan_report::internal::JobCause;
 use serde::{Deserialize, Serialize};
 
+pub use self::supplement::{Background, Supplement};
 pub use crate::base::millis::{Millis, millis};
 use crate::{
     JobState, JobStatus, Priority, Timing,
@@ -39,6 +42,9 @@ pub(crate) enum Format {
     Two = 2,
     /// Adds the bounds of queues, topics, batches and runs, and ends the delay of a job without a retry.
     Three = 3,
+    /// Adds the [`Supplement`] of a job. A failed job holds no unique key and does not count towards a bound, a member that is
+    /// replaced within its batch counts once, and the retry of a member can reopen its batch.
+    Four = 4,
 }
 
 /// How long the outcome of a job can be asked for, unless the queue has another setting.
@@ -134,12 +140,20 @@ pub(crate) enum Return {
     Missing,
     /// No worker can decode the job. That uses no attempt.
     Unreadable { delay: Millis },
-    /// An attempt has failed, and another one follows.
-    Retry { delay: Millis, reason: Box<str> },
-    /// An attempt has failed, and was the last.
-    Fail { reason: Box<str> },
+    /// Only stored logs have this. It is like `Retry`, and the words of the reason tell its cause.
+    RetryWithoutCause { delay: Millis, reason: Box<str> },
+    /// The same for `Fail`.
+    FailWithoutCause { reason: Box<str> },
     /// The worker has postponed the job. That uses no attempt.
     Snoozed { delay: Millis },
+
+    // Format 4.
+    /// An attempt has failed, and another one follows.
+    Retry { delay: Millis, reason: Box<str>, cause: JobCause },
+    /// An attempt has failed, and was the last.
+    Fail { reason: Box<str>, cause: JobCause },
+    /// The leader lets the job wait for its retry once more. That uses no attempt.
+    Postponed { delay: Millis },
 }
 
 /// Identifies a bundle of commands, so that a repeat is recognised.
@@ -167,7 +181,8 @@ pub(crate) enum Step {
         lend: bool,
     },
     SetPaused(Namespace, bool),
-    /// Makes those of these jobs ready that are failed or delayed, and resets their attempts.
+    /// Makes those of these jobs ready that are failed or delayed, and resets their attempts. It skips the follow-ups that
+    /// have failed because their batches are incomplete.
     Retry(Vec<JobNumber>, Option<Cursor>),
     /// Removes these jobs, none of which is at a worker.
     Discard(Vec<JobNumber>, Option<Cursor>),
@@ -280,6 +295,29 @@ pub(crate) enum Step {
     /// Begins a *run* of pushes to this queue, or of publishes to this topic, which lasts until the next one or the end of
     /// the bundle. The steps after its first refusal are not applied.
     BeginRun(Namespace),
+
+    // Format 4.
+    /// Like `PushWithRole`, for a job with a supplement.
+    PushWithSupplement {
+        queue: Namespace,
+        job: NewJob,
+        options: PushOptions,
+        retries: Option<Box<Retries>>,
+        role: Option<Box<Role>>,
+        supplement: Supplement,
+        payload: u32,
+        lend: bool,
+        held: Option<JobNumber>,
+    },
+    /// Like `Publish`, for an event whose jobs [have a chosen id](Supplement::has_chosen_id).
+    PublishWithChosenId {
+        topic: Namespace,
+        event: Event,
+        subscribers: Subscribers,
+        payload: u32,
+    },
+    /// Like `Retry`, for one job. It makes a follow-up ready although its batch is incomplete.
+    Force(JobNumber),
 }
 
 /// What a job belongs to besides its queue. Most jobs have no role.
@@ -386,7 +424,8 @@ pub struct NewJob {
     pub id: JobId,
     pub delay: Millis,
     pub unique: Option<Box<str>>,
-    /// How long the id stays taken after the job is over. With 0, it is free at once.
+    /// How long the id stays taken after the job is over. With 0, it is free at once, unless it is a
+    /// [chosen one](Supplement::has_chosen_id).
     pub remember: Millis,
     /// The parts that precede the payload, if the job is large.
     pub upload: Option<Upload>,
@@ -531,6 +570,9 @@ pub(crate) enum Outcome {
     FollowUpLent(JobId),
     /// A restore has added its records, except for so many follow-ups whose batches have others.
     FollowUpsSkipped(u32),
+    // Format 4.
+    /// The job would expire before the time for which it is pushed, by the leader's clock.
+    NeverDue,
 }
 
 impl Entry {
@@ -563,6 +605,10 @@ impl Op {
         match self {
             Self::Grant { .. } | Self::Revoke { .. } | Self::RestoreToken(_) => Format::Two,
             Self::NewPositions(_) => Format::Three,
+            Self::Back(
+                _,
+                Return::Retry { .. } | Return::Fail { .. } | Return::Postponed { .. },
+            ) => Format::Four,
             Self::Bundle(_, steps) => steps.iter().map(Step::format).max().unwrap_or_default(),
             _ => Format::One,
         }
@@ -573,6 +619,9 @@ impl Step {
     /// Returns the first format that has this step.
     fn format(&self) -> Format {
         match self {
+            Self::PushWithSupplement { .. } | Self::PublishWithChosenId { .. } | Self::Force(_) => {
+                Format::Four
+            }
             Self::SetBound(..)
             | Self::RunNow(..)
             | Self::PushWithRole { .. }
@@ -595,10 +644,27 @@ impl Step {
     }
 }
 
+impl Return {
+    /// Returns whether the job has used an attempt.
+    pub(crate) fn is_attempt(&self) -> bool {
+        self.is_failure() || matches!(self, Self::Retry { .. } | Self::RetryWithoutCause { .. })
+    }
+
+    /// Returns whether the job has failed for good.
+    pub(crate) fn is_failure(&self) -> bool {
+        matches!(self, Self::Fail { .. } | Self::FailWithoutCause { .. })
+    }
+}
+
 impl NewJob {
     /// Returns a job that is ready at once, and has no options.
     pub fn new(id: JobId) -> Self {
         Self { id, delay: 0, unique: None, remember: 0, upload: None, past: None, arrival: None }
+    }
+
+    /// Returns whether the job has failed for good in another queue, and is added as failed.
+    pub(crate) fn has_failed(&self) -> bool {
+        self.past.as_ref().is_some_and(|past| past.is_failed)
     }
 
     /// Returns the length of its unique key and its reason together, in bytes.
@@ -650,7 +716,7 @@ impl Outcome {
 }
 
 impl Format {
-    pub(crate) const LATEST: Self = Self::Three;
+    pub(crate) const LATEST: Self = Self::Four;
 
     /// Fails unless this program can read entries and checkpoints of this format.
     pub(crate) fn from_number(format: u32) -> io::Result<Self> {
@@ -658,10 +724,11 @@ impl Format {
             1 => Ok(Self::One),
             2 => Ok(Self::Two),
             3 => Ok(Self::Three),
+            4 => Ok(Self::Four),
             _ => Err(io::Error::new(
                 io::ErrorKind::Unsupported,
                 format!(
-                    "the replicated queues have format {format}: expected 1 to 3. Upgrade dchan"
+                    "the replicated queues have format {format}: expected 1 to 4. Upgrade dchan"
                 ),
             )),
         }

@@ -126,6 +126,9 @@ impl Member {
                     let job = jobs.get(number).expect("an indexed job");
                     assert_eq!((job.queue, job.phase), (queue, phase));
                     assert_eq!(jobs.by_id(queue, job.id()), Some((number, job)));
+                    if let Some(key) = job.unique().filter(|_| phase != Phase::Failed) {
+                        assert_eq!(jobs.by_key(queue, key), Some((number, job)));
+                    }
                     let is_live = |blob| self.blobs.live.iter().all(|live| live.contains(&blob));
                     assert!(job.blobs(number).all(is_live));
                 }

@@ -1,4 +1,4 @@
-//! Backups through pipes and links, and restores of single queues.
+//! Backups through pipes and links, restores of single queues, and what an import keeps.
 
 use std::{
     fs,
@@ -7,12 +7,14 @@ use std::{
     process::Stdio,
 };
 
-use serde_json::json;
+use serde_json::{Map, Value, json};
 
 use crate::cli::{
     process::{Cluster, Process},
     replicated::{each, json, ok, one, run},
 };
+
+const HOUR_MS: u64 = 3_600_000;
 
 /// Returns a cluster with two jobs in the queue `a` and one in `b`, and the path of their backup.
 fn backed_up() -> (Cluster, Process, String) {
@@ -95,6 +97,67 @@ fn a_backup_goes_through_a_pipe() {
     for entry in [old, new].iter().flat_map(|cluster| fs::read_dir(cluster.dir.path()).unwrap()) {
         let path = entry.unwrap().path();
         assert!(path.extension().is_none_or(|extension| extension != "part"), "{path:?}");
+    }
+}
+
+#[test]
+fn a_pipe_that_has_no_backup_is_refused_before_its_end() {
+    let (cluster, _node, file) = backed_up();
+    let mut damaged = fs::read(file).unwrap();
+    *damaged.last_mut().unwrap() ^= 1;
+
+    for (input, reason) in
+        [(&b"This is a database dump.\n"[..], "no backup"), (&damaged, "damaged")]
+    {
+        // The pipe stays open, as if more were to come.
+        let (from, mut to) = io::pipe().unwrap();
+        to.write_all(input).unwrap();
+
+        let mut restore = cluster.run(&["restore", "-"], from.into(), Stdio::null());
+        restore.ends_with(1);
+        assert!(restore.stderr().contains(reason), "{}", restore.stderr());
+    }
+}
+
+#[test]
+fn an_import_keeps_the_causes_and_the_ages_of_failures() {
+    let (cluster, _node) = one();
+    ok(&cluster, "push old", "1\n2\n3\n4\n");
+    let exported = ok(&cluster, "jobs old --export", "").out;
+
+    // The first job has failed in its handler, with the words of a lost worker. The last one was snoozed for a short time.
+    let pasts = [
+        json!({"state": "Failed", "reason": "the process that had it is gone", "cause": "failed", "failed_at": "2020-01-31T12:00:00Z"}),
+        json!({"state": "Failed", "reason": "no", "cause": "incomplete_batch", "failed_at": "2100-01-31T12:00:00Z"}),
+        json!({"state": "Delayed", "due_in_ms": HOUR_MS, "reason": "gone", "cause": "worker_lost", "lost_again": true, "retrying": true}),
+        json!({"state": "Delayed", "due_in_ms": HOUR_MS, "retry_after_ms": [HOUR_MS, HOUR_MS], "reason": "no", "cause": "failed", "retrying": false}),
+    ];
+    let mut input = String::new();
+    for (line, past) in exported.lines().zip(&pasts) {
+        let mut job: Map<String, Value> = serde_json::from_str(line).unwrap();
+        job.extend(past.as_object().unwrap().clone());
+        input += &format!("{}\n", Value::Object(job));
+    }
+    ok(&cluster, "push new --import", &input);
+
+    let backup = cluster.path("backup").display().to_string();
+    ok(&cluster, &format!("backup {backup}"), "");
+    for source in [String::new(), format!(" --from {backup}")] {
+        let export = |options| ok(&cluster, &format!("jobs new --export{source}{options}"), "").out;
+        let jobs: Vec<Value> = export("").lines().map(|line| line.parse().unwrap()).collect();
+        assert_eq!(jobs.len(), pasts.len());
+        for (job, past) in jobs.iter().zip(&pasts) {
+            for field in ["state", "reason", "cause", "lost_again", "retrying", "failed_at"] {
+                assert_eq!(job[field], past[field], "{field} of {job}");
+            }
+        }
+
+        for (options, at) in
+            [(" --state failed --older-than 52w", 0), (" --retrying", 2), (" --scheduled", 3)]
+        {
+            let selected: Value = export(options).parse().unwrap();
+            assert_eq!(selected["id"], jobs[at]["id"], "{options}{source}");
+        }
     }
 }
 

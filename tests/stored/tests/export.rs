@@ -73,7 +73,8 @@ impl Export {
         let queue = open::<Mail>(node, name).await;
         until_async("no job is running", async || queue.counts().await.unwrap().running == 0).await;
         queue.select().state(JobState::Failed).retry().await.unwrap();
-        queue.select().run_now().await.unwrap();
+        queue.select().retrying().run_now().await.unwrap();
+        queue.select().scheduled().run_now().await.unwrap();
 
         let mut left: BTreeMap<_, _> = self.0.iter().map(|line| (line.id, line)).collect();
         let mut worker = node.worker::<Mail>(name).await.unwrap();

@@ -82,8 +82,11 @@ async fn check_states(nodes: &[Node], name: String) {
 
     let known = |id, state| PushOutcome::Known { id: JobId(id), state };
     assert_eq!(push(1).await.unwrap(), known(1, None));
-    assert_eq!(push(9).unique("invoice 2").await.unwrap(), known(2, Some(JobState::Failed)));
     assert_eq!(push(9).unique("invoice 7").await.unwrap(), known(7, Some(JobState::Waiting)));
+
+    // The failed job does not hold its key any more.
+    assert_eq!(push(9).unique("invoice 2").await.unwrap(), PushOutcome::Added(JobId(9)));
+    assert_eq!(queue.discard(JobId(9)).await, Ok(true));
 
     queue.resume().await.unwrap();
     let mut worker = nodes[1].worker::<Mail>(&name).at_once(1).await.unwrap();

@@ -1,6 +1,9 @@
 //! The founders' directories and the backup of 0.8. Its local queues are in [`local_queues`](crate::local_queues).
 
-use dchan::{Cron, Job, JobId, JobState, JobStatus, Node, PushOutcome, Timing, testing::Cluster};
+use dchan::{
+    Cron, Job, JobId, JobSelection, JobState, JobStatus, Node, PushOutcome, ReplicatedQueue,
+    Timing, testing::Cluster,
+};
 
 use crate::{
     export::Export,
@@ -57,6 +60,12 @@ async fn check_states(node: &Node, place: &str) {
     let repeated = queue.push(mail(10)).unique("invoice 7").await.unwrap();
     assert_eq!(repeated, PushOutcome::Known { id: JobId(7), state: Some(JobState::Waiting) });
 
+    check_failed_job(&queue).await;
+
+    // Job 4 was snoozed, and job 6 was pushed with a delay.
+    assert_eq!(ids(queue.select().retrying()).await, [3]);
+    assert_eq!(ids(queue.select().scheduled()).await, [4, 6]);
+
     // Job 5 was running, and comes again like all others.
     Export::read(&format!("{place}-states.jsonl"))
         .assert_delivered(node, &name)
@@ -68,6 +77,23 @@ async fn check_states(node: &Node, place: &str) {
     next(&mut worker).await.fail("busy");
     until_async("it is delayed", async || queue.counts().await.unwrap().delayed == 1).await;
     assert!(all_jobs(&queue).await[0].due_in > FAR);
+}
+
+/// Job 2 has failed. It keeps the text of its key, and swallows no push with it.
+async fn check_failed_job(queue: &ReplicatedQueue<Mail>) {
+    let pushed = queue.push(mail(11)).unique("invoice 2").await.unwrap();
+    assert!(matches!(pushed, PushOutcome::Added(_)), "{pushed:?}");
+    let repeated = queue.push(mail(11)).unique("invoice 2").await.unwrap();
+    assert_eq!(repeated.id(), pushed.id());
+    assert_eq!(queue.discard(pushed.id()).await, Ok(true));
+
+    let failed = queue.jobs(JobState::Failed, None, 9).await.unwrap();
+    assert_eq!((failed[0].id, failed[0].unique.as_deref()), (JobId(2), Some("invoice 2")));
+}
+
+async fn ids(selection: JobSelection) -> Vec<u128> {
+    let jobs = selection.jobs(None, 100).await.unwrap();
+    jobs.iter().map(|job| job.id.0).collect()
 }
 
 async fn check_schedules(node: &Node, place: &str) {
@@ -104,7 +130,7 @@ async fn check_topic(node: &Node, place: &str) {
     }
 }
 
-/// One member is done and one has failed. The follow-up runs after the third.
+/// One member is done and one has failed. The follow-up runs after the third, as 0.8 has promised.
 async fn check_batch(node: &Node, place: &str, batch: JobId) {
     let counts = node.batch(batch).counts().await.unwrap().unwrap();
     assert_eq!([counts.done, counts.failed, counts.unfinished()], [1, 1, 1]);

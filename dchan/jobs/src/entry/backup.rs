@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     JobState, Priority,
-    entry::{End, Format, Millis, PAGE_LEN, Page, Recurring, Role, Settings},
+    entry::{End, Format, Millis, PAGE_LEN, Page, Recurring, Role, Settings, Supplement},
     options::{
         limits::{Limits, Rate},
         retry::Retries,
@@ -22,6 +22,8 @@ const RECORD_WEIGHT: usize = 160;
 const SCHEDULE_WEIGHT: usize = 2048;
 /// What the role of a job weighs besides, without its topic.
 const ROLE_WEIGHT: usize = 96;
+/// What the supplement of a job weighs besides.
+const SUPPLEMENT_WEIGHT: usize = 16;
 /// The weight of a page of a batch, with its position.
 const PAGE_WEIGHT: usize = 10 + 2 * PAGE_LEN;
 
@@ -73,6 +75,10 @@ pub(crate) enum Record {
     /// A batch that has begun in this queue or has had jobs there, with the next pages of its members in all queues. Each page
     /// comes with its first [position](SavedRole::position).
     Batch(JobId, Box<SavedBatch>, Vec<(u64, Page)>),
+
+    // Version 3.
+    /// Like `Job` or `JobWithRole`, for one with a supplement.
+    JobWithSupplement(Box<SavedJob>, Bytes, Option<Box<SavedRole>>, Supplement),
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -136,13 +142,59 @@ pub(crate) struct SavedJob {
     pub(crate) expires: Option<Millis>,
 }
 
+/// The record of a job, whichever version has written it.
+pub(crate) struct JobRecord {
+    pub(crate) job: Box<SavedJob>,
+    /// The rest of its content, after the parts.
+    pub(crate) content: Bytes,
+    pub(crate) role: Option<Box<SavedRole>>,
+    pub(crate) supplement: Supplement,
+}
+
+/// Chooses the smallest record that can express the job.
+impl From<JobRecord> for Record {
+    fn from(record: JobRecord) -> Self {
+        let JobRecord { job, content, role, supplement } = record;
+        if supplement != Supplement::default() {
+            return Self::JobWithSupplement(job, content, role, supplement);
+        }
+
+        match role {
+            Some(role) => Self::JobWithRole(job, content, role),
+            None => Self::Job(job, content),
+        }
+    }
+}
+
 impl Record {
-    /// Returns the [unfinished batch](SavedRole::unfinished_batch) of a job.
-    pub(crate) fn unfinished_batch(&self) -> Option<JobId> {
+    /// Returns `None` unless this is the record of a job.
+    pub(crate) fn into_job(self) -> Option<JobRecord> {
+        let (job, content, role, supplement) = match self {
+            Self::Job(job, content) => (job, content, None, Supplement::default()),
+            Self::JobWithRole(job, content, role) => {
+                (job, content, Some(role), Supplement::default())
+            }
+            Self::JobWithSupplement(job, content, role, supplement) => {
+                (job, content, role, supplement)
+            }
+            _ => return None,
+        };
+        Some(JobRecord { job, content, role, supplement })
+    }
+
+    /// Returns the role of a job.
+    pub(crate) fn role(&self) -> Option<&SavedRole> {
         match self {
-            Self::JobWithRole(_, _, role) => role.unfinished_batch(),
+            Self::JobWithRole(_, _, role) | Self::JobWithSupplement(_, _, Some(role), _) => {
+                Some(role)
+            }
             _ => None,
         }
+    }
+
+    /// Returns the [unfinished batch](SavedRole::unfinished_batch) of a job.
+    pub(crate) fn unfinished_batch(&self) -> Option<JobId> {
+        self.role()?.unfinished_batch()
     }
 
     /// Returns an upper bound for its encoded length.
@@ -153,24 +205,33 @@ impl Record {
             Self::Schedule(schedule) => SCHEDULE_WEIGHT + schedule.recurring.content.len(),
             Self::Subscription { pattern, .. } => pattern.len(),
             Self::Part(content) => content.len(),
-            Self::Job(job, content) => job.text_len() + content.len(),
-            Self::JobWithRole(job, content, saved) => {
-                job.text_len()
-                    + content.len()
-                    + ROLE_WEIGHT
-                    + saved.role.topic().map_or(0, str::len)
+            Self::Job(job, content) | Self::JobWithRole(job, content, _) => {
+                job.text_len() + content.len()
+            }
+            Self::JobWithSupplement(job, content, ..) => {
+                job.text_len() + content.len() + SUPPLEMENT_WEIGHT
             }
         };
-        RECORD_WEIGHT + variable
+        RECORD_WEIGHT + variable + self.role().map_or(0, SavedRole::weight)
     }
 
     /// Returns the content that becomes a blob.
     pub(crate) fn content_mut(&mut self) -> Option<&mut Bytes> {
         match self {
-            Self::Part(content) | Self::Job(_, content) | Self::JobWithRole(_, content, _) => {
-                Some(content)
-            }
+            Self::Part(content)
+            | Self::Job(_, content)
+            | Self::JobWithRole(_, content, _)
+            | Self::JobWithSupplement(_, content, ..) => Some(content),
             _ => None,
+        }
+    }
+
+    /// Returns the first format of the log in which it can be restored.
+    fn format(&self) -> Format {
+        match self {
+            Self::JobWithSupplement(..) => Format::Four,
+            Self::Subscription { .. } | Self::JobWithRole(..) | Self::Batch(..) => Format::Three,
+            _ => Format::Two,
         }
     }
 }
@@ -189,6 +250,10 @@ impl SavedRole {
         let (id, batch) = self.batch_with_id()?;
         batch.ended_at.is_none().then_some(id)
     }
+
+    fn weight(&self) -> usize {
+        ROLE_WEIGHT + self.role.topic().map_or(0, str::len)
+    }
 }
 
 impl SavedJob {
@@ -203,10 +268,7 @@ impl SavedJob {
 
 /// Returns the first format of the log in which these records can be restored.
 pub(crate) fn format_of(records: &[Record]) -> Format {
-    let has_later_records = records.iter().any(|record| {
-        matches!(record, Record::Subscription { .. } | Record::JobWithRole(..) | Record::Batch(..))
-    });
-    if has_later_records { Format::Three } else { Format::Two }
+    records.iter().map(Record::format).max().unwrap_or(Format::Two)
 }
 
 pub(crate) fn encode(value: &impl Serialize) -> Bytes {

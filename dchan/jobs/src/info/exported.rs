@@ -4,7 +4,7 @@ use std::time::{Duration, SystemTime};
 
 use dchan_core::{Headers, JobId, StoredMessage};
 
-use crate::{JobState, Priority, QueueJob, options::retry::Retries};
+use crate::{JobState, Priority, QueueJob, entry::Background, options::retry::Retries};
 
 /// The reason of a job that an export shows as failed, because its last attempt was running.
 pub(crate) const CUT_SHORT: &str =
@@ -28,13 +28,28 @@ pub struct ExportedJob {
     pub batch: Option<JobId>,
     pub after_batch: Option<JobId>,
     pub retries: Retries,
+    pub background: Background,
     pub headers: Headers,
     pub message: StoredMessage,
 }
 
 impl ExportedJob {
-    /// Combines the listing of a job with its retry options and its content.
-    pub fn new(job: QueueJob, retries: Retries, headers: Headers, message: StoredMessage) -> Self {
+    /// Combines the listing of a job with its retry options, its background and its content.
+    pub fn new(
+        job: QueueJob,
+        retries: Retries,
+        background: Background,
+        headers: Headers,
+        message: StoredMessage,
+    ) -> Self {
+        // An export can show a running job as failed, with a reason to which the stored background does not belong.
+        let is_cut_short = job.state == JobState::Failed && background.failed_at.is_none();
+        let background = if is_cut_short {
+            Background::default()
+        } else {
+            background
+        };
+
         Self {
             id: job.id,
             state: job.state,
@@ -50,6 +65,7 @@ impl ExportedJob {
             batch: job.batch,
             after_batch: job.after_batch,
             retries,
+            background,
             headers,
             message,
         }

@@ -13,7 +13,7 @@ use super::{
     selection::{Condition, Selection},
     text_search::TextSearch,
 };
-use crate::{QueueJob, base::content, options::retry::Retries};
+use crate::{JobState, QueueJob, base::content, entry::Background, options::retry::Retries};
 
 /// A selection for an export from files. Ages count until now, as they would in the cluster.
 pub(crate) struct FileFilter {
@@ -27,6 +27,7 @@ pub(crate) struct FileFilter {
 pub(crate) struct FiledJob {
     pub(crate) job: QueueJob,
     pub(crate) retries: Retries,
+    pub(crate) background: Background,
     /// The time since the job has failed for good. It means nothing for any other job.
     pub(crate) failed_for: Duration,
     /// Whether a delayed job is [retrying](Condition::Retrying).
@@ -64,7 +65,7 @@ impl FileFilter {
         if !self.search.is_empty() && self.search.find_in_stored(&content, key).is_none() {
             return Ok(None);
         }
-        Ok(Some(ExportedJob::new(filed.job, filed.retries, headers, message)))
+        Ok(Some(ExportedJob::new(filed.job, filed.retries, filed.background, headers, message)))
     }
 
     fn holds(&self, condition: &Condition, filed: &FiledJob) -> bool {
@@ -73,7 +74,10 @@ impl FileFilter {
             return false;
         }
 
-        let age = Duration::from_secs(self.now.saturating_sub(seconds_of(job.pushed_at)));
+        let age = match job.state {
+            JobState::Failed => filed.failed_for,
+            _ => Duration::from_secs(self.now.saturating_sub(seconds_of(job.pushed_at))),
+        };
         match condition {
             Condition::Batch(id) => job.batch == Some(*id),
             Condition::OlderThan(least) => age >= *least,

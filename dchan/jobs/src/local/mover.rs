@@ -25,7 +25,7 @@ use super::{
 use crate::{
     QueueStatus,
     client::ClientError,
-    entry::{Origin, Settings, millis},
+    entry::{Background, Origin, Settings, millis},
     info::exported::ExportedJob,
     node::replicated::Replicated,
     options::retry::Retries,
@@ -414,7 +414,7 @@ fn read_page(queue: &LocalQueue, first: usize, retries: &Retries) -> io::Result<
             Err(error) => return Err(error),
         };
 
-        let job = ExportedJob::new(job, retries.clone(), headers, message);
+        let job = ExportedJob::new(job, retries.clone(), Background::default(), headers, message);
         let outgoing = Outgoing::new(&queue.dir.name, entry.number, job, queue.is_own);
         bytes += outgoing.size();
         page.push(outgoing);

@@ -26,13 +26,14 @@ use super::{
 use crate::{
     JobState, QueueJob,
     base::content,
-    entry::{Origin, millis},
+    entry::{Background, JobCause, Origin, millis},
     info::{
         exported::ExportedJob,
         file_filter::{FileFilter, FiledJob},
-        selection::{Selection, is_retry},
+        selection::Selection,
     },
     options::retry::{Retries, retry_policy},
+    state::earlier_formats,
 };
 
 /// The note in the lock file which says that the watermark knows the oldest segment. Release 0.3 has erased it.
@@ -142,12 +143,13 @@ impl LocalQueue {
         segment: &mut OpenSegment,
     ) -> io::Result<Option<ExportedJob>> {
         let (job, headers, message) = self.read(entry, segment)?;
-        let is_retrying =
-            job.reason.is_some() && is_retry(&self.policy(), job.attempts, None, job.due_in);
+        let is_retrying = job.reason.is_some()
+            && earlier_formats::is_retrying(&self.policy(), job.attempts, None, job.due_in);
 
         // The log does not say when a job has failed, so no failure counts as old.
         let retries = Retries::new(self.settings.attempts, self.settings.backoff);
-        let filed = FiledJob { job, retries, failed_for: Duration::ZERO, is_retrying };
+        let background = Background::default();
+        let filed = FiledJob { job, retries, background, failed_for: Duration::ZERO, is_retrying };
         filter.export(filed, || Ok(content::encode(&headers, &message)))
     }
 
@@ -220,6 +222,7 @@ impl LocalQueue {
     fn describe(&self, entry: &Entry, job: &mut QueueJob) {
         job.attempts = entry.attempts;
         job.reason = entry.reason.as_deref().map(String::from);
+        job.cause = entry.reason.as_deref().map(earlier_formats::cause_of);
 
         let mut unique = entry.unique.as_deref();
         if self.dir.has_copies {
@@ -249,6 +252,7 @@ fn fail(job: &mut QueueJob, reason: &str) {
     job.state = JobState::Failed;
     job.due_in = Duration::ZERO;
     job.reason = Some(reason.into());
+    job.cause = Some(JobCause::Failed);
 }
 
 /// Returns the unique key of a job from that of its copy. Release 0.3 has stored the key itself. Later ones have stored

@@ -25,14 +25,14 @@ use dchan_raft::internal::Blobs;
 
 use super::{
     End, Job, MAX_SCHEDULES, Options, Phase, Publishes, Queue, QueueNumber, Schedule, ScheduleKey,
-    State, Usage, Verdict, batch_rules, details::Details, history::Ended, restore, runs::Run,
-    topics, usage,
+    State, Usage, Verdict, batch_rules, details::Details, earlier_formats::UNREADABLE,
+    history::Ended, restore, runs::Run, stays::Stay, topics, usage,
 };
 use crate::{
     JobStatus,
     entry::{
-        Arrival, BundleId, Entry, Format, JobNumber, Millis, NewJob, Op, Origin, Outcome, Progress,
-        PushOptions, Recurring, Return, Role, Settings, Step, Tick,
+        Arrival, BundleId, Entry, Format, JobCause, JobNumber, Millis, NewJob, Op, Origin, Outcome,
+        Progress, PushOptions, Recurring, Return, Role, Settings, Step, Supplement, Tick,
     },
     options::{
         limits::{Limits, Rate},
@@ -53,8 +53,9 @@ pub(super) const MAX_SWEPT: usize = 4096;
 const MAX_EXPIRIES: usize = 10_000;
 /// How long the receipt is kept of a push that a node has passed on. The pusher has given up its retries by then.
 const KEEP_PASSED_ON: Millis = 60_000;
-/// The reason of a job that was offered to workers in vain.
-const UNREADABLE: &str = "no free worker can read it, or takes one so large";
+/// How long a [chosen id](Supplement::has_chosen_id) stays taken after its job is done. This exceeds the longest default
+/// backoff, so it covers the next attempt of a handler that has pushed the job.
+const KEEP_CHOSEN_ID: Millis = 15 * 60_000;
 
 /// What an entry has changed.
 #[derive(Debug, Default)]
@@ -95,25 +96,27 @@ pub(super) struct Applier<'a> {
     pub(super) state: &'a mut State,
     pub(super) blobs: &'a mut dyn Blobs,
     /// The [time on the leader's wall clock](Entry::wall), which new jobs get as the time of their push.
-    wall: u32,
+    pub(super) wall: u32,
     /// The queue that was opened last. Most pushes go to the same one as the push before them.
     last_opened: Option<(Namespace, QueueNumber)>,
     pub(super) applied: Applied,
 }
 
-/// A job to add, from whichever step. [`Step::PushWithRole`] has the same fields.
+/// A job to add, from whichever step. [`Step::PushWithSupplement`] has the same fields.
 pub(super) struct Addition {
     pub(super) job: NewJob,
     pub(super) options: PushOptions,
     pub(super) retries: Option<Box<Retries>>,
     pub(super) role: Option<Role>,
+    pub(super) supplement: Supplement,
     pub(super) payload: u32,
     pub(super) held: Option<JobNumber>,
 }
 
 impl Addition {
     pub(super) fn new(job: NewJob, options: PushOptions, payload: u32) -> Self {
-        Self { job, options, retries: None, role: None, payload, held: None }
+        let supplement = Supplement::default();
+        Self { job, options, retries: None, role: None, supplement, payload, held: None }
     }
 }
 
@@ -232,15 +235,34 @@ impl Applier<'_> {
             }
             Step::PushWithRetries { queue, job, options, retries, payload, lend, held } => {
                 let retries = Some(retries);
-                let addition = Addition { job, options, retries, role: None, payload, held };
+                let addition = Addition { retries, held, ..Addition::new(job, options, payload) };
                 self.push(queue, addition, lend)
             }
             Step::PushWithRole { queue, job, options, retries, role, payload, lend, held } => {
-                let addition = Addition { job, options, retries, role: Some(*role), payload, held };
+                let plain = Addition::new(job, options, payload);
+                self.push(queue, Addition { retries, role: Some(*role), held, ..plain }, lend)
+            }
+            Step::PushWithSupplement {
+                queue,
+                job,
+                options,
+                retries,
+                role,
+                supplement,
+                payload,
+                lend,
+                held,
+            } => {
+                let role = role.map(|role| *role);
+                let addition = Addition { job, options, retries, role, supplement, payload, held };
                 self.push(queue, addition, lend)
             }
             Step::Publish { topic, event, subscribers, payload } => {
-                topics::publish(self, topic, &event, &subscribers, payload)
+                topics::publish(self, topic, &event, Supplement::default(), &subscribers, payload)
+            }
+            Step::PublishWithChosenId { topic, event, subscribers, payload } => {
+                let supplement = Supplement { has_chosen_id: true, ..Supplement::default() };
+                topics::publish(self, topic, &event, supplement, &subscribers, payload)
             }
             Step::Subscribe { queue, pattern, may_miss } => {
                 topics::subscribe(self, queue, &pattern, may_miss)
@@ -260,11 +282,13 @@ impl Applier<'_> {
             Step::Retry(jobs, rest) => {
                 let mut retried = 0;
                 for job in jobs {
-                    let is_retried = self.retry(job);
+                    let is_held_back = self.state.jobs.get(job).is_some_and(Job::is_held_back);
+                    let is_retried = !is_held_back && self.retry(job);
                     retried += u32::from(is_retried);
                 }
                 Outcome::Changed { jobs: retried, rest }
             }
+            Step::Force(job) => Outcome::Changed { jobs: self.retry(job).into(), rest: None },
             Step::Discard(jobs, rest) => {
                 let discarded = self.finish_all(&jobs, End::Cancelled);
                 Outcome::Changed { jobs: discarded, rest }
@@ -606,7 +630,7 @@ impl Applier<'_> {
     /// Adds the job of a schedule, unless its previous job is in the way, its id is taken or the queue is at its bound.
     /// A previous job that has failed is not in the way.
     fn add_scheduled(&mut self, key: &ScheduleKey, id: JobId, payload: u32) -> Outcome {
-        let is_at_bound = self.state.is_at_bound(key.queue);
+        let is_at_bound = self.state.has_reached_bound(key.queue);
         let State { schedules, jobs, .. } = &mut *self.state;
         let Some(schedule) = schedules.get_mut(key) else {
             return Outcome::OK;
@@ -694,7 +718,10 @@ impl Applier<'_> {
 
         // A replacement leaves the number of jobs as it is, so the bound allows it. A batch can always be closed.
         let is_follow_up = matches!(role, Some(Role::FollowUp(_)));
-        if self.state.is_at_bound(queue) && !is_follow_up && !self.would_replace(queue, new, *held)
+        if self.state.has_reached_bound(queue)
+            && self.state.competes(new.has_failed())
+            && !is_follow_up
+            && !self.would_replace(queue, new, *held)
         {
             return Outcome::AtBound;
         }
@@ -768,17 +795,19 @@ impl Applier<'_> {
         }
 
         // A replacement takes the key from the job that has it.
-        if replaces {
+        let key = new.unique.as_deref()?;
+        if replaces || !self.state.competes(new.has_failed()) {
             return None;
         }
-        let (_, holder) = jobs.by_key(queue, new.unique.as_deref()?)?;
+        let (_, holder) = self.state.key_holder(queue, key)?;
         Some(known(holder))
     }
 
     /// Adds a job in place of the one that has its key. Returns `None` if some of the job's content is missing.
     pub(super) fn add_job(&mut self, queue: QueueNumber, addition: Addition) -> Option<JobNumber> {
-        let Addition { job: new, options, retries, role, payload, held } = addition;
-        let NewJob { id, delay, unique, remember, upload, past, .. } = new;
+        let Addition { job: new, options, retries, role, supplement, payload, held } = addition;
+        let has_failed = new.has_failed();
+        let NewJob { id, delay, unique, remember, upload, mut past, .. } = new;
 
         // The content comes first, so that a push whose content is missing replaces no job.
         let parts = match upload {
@@ -792,12 +821,17 @@ impl Applier<'_> {
             return None;
         };
 
-        if let Some(key) = &unique {
-            self.free_key(queue, key, held);
+        let mut position = None;
+        if let Some(key) = &unique
+            && self.state.competes(has_failed)
+        {
+            position = self.free_key(queue, key, role.as_ref(), held);
         }
 
         let role = role.map(Box::new);
-        let details = Details { unique, reason: None, parts: parts.into(), remember, role };
+        let flags = supplement.into();
+        let reason = past.as_mut().and_then(|past| past.reason.take());
+        let details = Details { unique, reason, parts: parts.into(), remember, role, flags };
         let mut job = Job {
             id: id.0.to_le_bytes(),
             queue,
@@ -814,7 +848,6 @@ impl Applier<'_> {
         if let Some(past) = past {
             job.pushed_at = past.pushed_at;
             job.attempts = past.attempts;
-            job.set_reason(past.reason);
             if past.is_failed {
                 job.phase = Phase::Failed;
                 job.time = self.state.now;
@@ -828,14 +861,34 @@ impl Applier<'_> {
         let is_started = group.is_some() && job.attempts > 0 && job.phase != Phase::Failed;
         let options = Options { priority, group, expires, is_started, is_cancelled: false };
 
-        batch_rules::on_added(self.state, number, &mut job);
+        batch_rules::on_added(self.state, number, &mut job, position);
+        let phase = job.phase;
         self.insert(number, job, options);
         if let Some(retries) = retries {
             self.state.jobs.update_retries(number, |stored| *stored = *retries);
         }
+        if supplement != Supplement::default() {
+            self.apply_supplement(number, phase, supplement);
+        }
 
         self.tally(queue).pushed += 1;
         Some(number)
+    }
+
+    /// Applies those parts of a new job's supplement that its details do not have.
+    fn apply_supplement(&mut self, number: JobNumber, phase: Phase, supplement: Supplement) {
+        // Both times are rounded down. Without the last second, the failure could seem older than it is.
+        let failed_at = supplement.background.failed_at.unwrap_or(self.wall);
+        let earlier = self.wall.saturating_sub(failed_at).saturating_sub(1);
+        if let Some(stay) = Stay::of_arrival(phase, supplement.background, self.state.now, earlier)
+        {
+            self.state.jobs.set_stay(number, stay);
+        }
+
+        // The batch of a follow-up may have ended before this push.
+        if supplement.needs_complete_batch {
+            batch_rules::hold_back_if_incomplete(self, number);
+        }
     }
 
     /// Puts a job into the tables, and counts its content.
@@ -847,7 +900,7 @@ impl Applier<'_> {
 
     /// Returns whether adding a job removes the one that has its key.
     fn would_replace(&self, queue: QueueNumber, new: &NewJob, held: Option<JobNumber>) -> bool {
-        let holder = new.unique.as_deref().and_then(|key| self.state.jobs.by_key(queue, key));
+        let holder = new.unique.as_deref().and_then(|key| self.state.key_holder(queue, key));
         holder.is_some_and(|(number, job)| self.is_replaceable(number, job, held))
     }
 
@@ -859,16 +912,41 @@ impl Applier<'_> {
         })
     }
 
-    /// Removes the job that has this key. If a worker may have it, or if it has failed, it only loses the key.
-    fn free_key(&mut self, queue: QueueNumber, key: &str, held: Option<JobNumber>) {
-        let Some((number, job)) = self.state.jobs.by_key(queue, key) else {
+    /// Removes the job that holds this key, for a new one with this role. If a worker may have it, or if it has failed, it
+    /// only loses the key. Returns the position in their batch that the new job takes over.
+    fn free_key(
+        &mut self,
+        queue: QueueNumber,
+        key: &str,
+        role: Option<&Role>,
+        held: Option<JobNumber>,
+    ) -> Option<u64> {
+        let (number, job) = self.state.key_holder(queue, key)?;
+        if !self.is_replaceable(number, job, held) {
+            self.state.jobs.drop_key(number);
+            return None;
+        }
+
+        let position = batch_rules::position_for_replacement(self.state, number, role);
+        self.finish(number, End::Cancelled);
+        position
+    }
+
+    /// Lets a failed job that is retried hold its key again. If another job holds that by now, it runs without.
+    fn reclaim_key(&mut self, queue: QueueNumber, number: JobNumber) {
+        let Some(key) = self.state.jobs.get(number).and_then(Job::unique).map(String::from) else {
             return;
         };
-        if self.is_replaceable(number, job, held) {
-            self.finish(number, End::Cancelled);
-        } else {
-            self.state.jobs.drop_key(number);
+        self.sweep_key(queue, &key);
+
+        if let Some((holder, _)) = self.state.key_holder(queue, &key) {
+            // A cancelled job is over for users.
+            if !self.state.jobs.options(holder).is_cancelled {
+                return self.state.jobs.drop_key(number);
+            }
+            self.state.jobs.drop_key(holder);
         }
+        self.state.jobs.take_key(number);
     }
 
     /// Cancels a job, and returns its status afterwards. `running` is the job's number if a worker may have it.
@@ -939,7 +1017,16 @@ impl Applier<'_> {
 
     /// Removes the dead jobs that are in the way of a new one with this id and key.
     pub(super) fn sweep_ahead(&mut self, queue: QueueNumber, id: JobId, key: Option<&str>) {
-        for number in self.state.jobs.dead_with(queue, id, key) {
+        if let Some(number) = self.state.jobs.dead_with_id(queue, id) {
+            self.finish(number, End::Cancelled);
+        }
+        if let Some(key) = key {
+            self.sweep_key(queue, key);
+        }
+    }
+
+    fn sweep_key(&mut self, queue: QueueNumber, key: &str) {
+        if let Some(number) = self.state.jobs.dead_with_key(queue, key, self.state.format) {
             self.finish(number, End::Cancelled);
         }
     }
@@ -976,7 +1063,7 @@ impl Applier<'_> {
         }
 
         // A job counts up to 255 attempts by itself. From format 2 on, its retry options count the rest.
-        let is_attempt = matches!(how, Return::Retry { .. } | Return::Fail { .. });
+        let is_attempt = how.is_attempt();
         let is_saturated = self.state.jobs.get(number).is_some_and(|job| job.attempts == u8::MAX);
         if is_attempt && is_saturated && self.state.format >= Format::Two {
             self.state.jobs.update_retries(number, |retries| {
@@ -984,7 +1071,7 @@ impl Applier<'_> {
             });
         }
 
-        let has_failed = matches!(how, Return::Fail { .. });
+        let has_failed = how.is_failure();
         let tally = self.tally(queue);
         tally.attempts_failed += u64::from(is_attempt);
         tally.failed += u64::from(has_failed);
@@ -996,14 +1083,17 @@ impl Applier<'_> {
         // A job that may have begun holds up a group that runs one job at a time, until it is over or has failed.
         let is_started = match how {
             Return::Unbegun => self.state.jobs.options(number).is_started,
-            Return::Fail { .. } => false,
-            _ => true,
+            _ => !has_failed,
         };
-        let now = self.state.now;
+        let State { now, format, .. } = *self.state;
+        let stay = stay_after(&how, now, self.wall).filter(|_| format >= Format::Four);
         self.state.jobs.update(number, |job, options| {
             options.is_started = is_started && options.group.is_some();
-            apply_return(job, how, now);
+            apply_return(job, how, now, format);
         });
+        if let Some(stay) = stay {
+            self.state.jobs.set_stay(number, stay);
+        }
     }
 
     /// Notes that a loan has ended, so that the next leader knows how long ago the last job of the queue began.
@@ -1038,19 +1128,27 @@ impl Applier<'_> {
         // A restore can have opened the batch of a failed follow-up again.
         let must_wait = batch_rules::must_wait(self.state, number);
 
+        if self.state.format >= Format::Four && self.queue_if(number, &[Phase::Failed]).is_some() {
+            self.reclaim_key(queue, number);
+            batch_rules::reopen_for_member(self, number);
+        }
+
         batch_rules::before_change(self.state, number, Progress::Unfinished);
         self.mark_changed(queue);
         self.state.jobs.update(number, |job, options| {
             job.attempts = 0;
             job.misses = 0;
             options.expires = Options::NEVER;
-            job.set_reason(None);
+            job.set_reason(None, None);
             if must_wait {
                 job.wait_for_batch();
             } else {
                 make_ready_after(job, now, 0);
             }
         });
+        if must_wait {
+            batch_rules::note_waiting(self.state, number);
+        }
         self.state.jobs.update_retries(number, |retries| retries.overflow = 0);
         true
     }
@@ -1101,11 +1199,13 @@ impl Applier<'_> {
         self.note_group_loan_ended(number);
         let is_dead = self.state.jobs.is_dead(number);
         let end = if is_dead { End::Cancelled } else { end };
+        let cancelled = self.state.jobs.cancelled();
+        let is_cancelled = !cancelled.is_empty() && cancelled.contains(&number);
         let Some(job) = self.state.jobs.remove(number) else {
             return false;
         };
         self.applied.ended.push(number);
-        batch_rules::on_removed(self.state, number, &job, end);
+        batch_rules::on_removed(self, number, &job, end);
 
         let freed = job.blobs(number).map(|blob| self.blobs.release_sized(blob)).sum();
         let state = &mut *self.state;
@@ -1129,9 +1229,11 @@ impl Applier<'_> {
             outcomes.push(((until, key), end));
         }
 
-        if let Some(details) = job.details.filter(|details| details.remember > 0) {
-            // The push has asked to keep the id taken. `now` is rounded down, which the extra millisecond makes up for.
-            let until = state.now.saturating_add(details.remember).saturating_add(1);
+        // Whoever cancels a job can push its id again, even if its worker has still completed it.
+        let is_done = end == End::Done && !is_cancelled;
+        if let Some(time) = time_to_remember(&job, is_done) {
+            // `now` is rounded down, which the extra millisecond makes up for.
+            let until = state.now.saturating_add(time).saturating_add(1);
             state.remembered.insert(key, end, until);
         }
 
@@ -1209,7 +1311,7 @@ impl Applier<'_> {
     }
 
     /// Notes that a queue changes, and returns its counts for this entry.
-    fn tally(&mut self, queue: QueueNumber) -> &mut Tally {
+    pub(super) fn tally(&mut self, queue: QueueNumber) -> &mut Tally {
         self.applied.changed.entry(queue).or_default()
     }
 }
@@ -1219,35 +1321,61 @@ pub(super) fn known(job: &Job) -> Outcome {
     Outcome::Known { id: job.id(), state: Some(job.phase.idle_state()) }
 }
 
+/// Returns how long the id of a job that has left its queue stays taken.
+fn time_to_remember(job: &Job, is_done: bool) -> Option<Millis> {
+    let details = job.details.as_ref()?;
+    if details.remember > 0 {
+        return Some(details.remember);
+    }
+    (details.flags.has_chosen_id && is_done).then_some(KEEP_CHOSEN_ID)
+}
+
+/// Returns the stay of a job that is delayed or has failed after this return. `wall` is in seconds since 1970.
+fn stay_after(how: &Return, now: Millis, wall: u32) -> Option<Stay> {
+    let (delay, is_retrying) = match *how {
+        Return::Unbegun | Return::Missing => return None,
+        Return::Fail { .. } | Return::FailWithoutCause { .. } => return Some(Stay::failed(wall)),
+        Return::Snoozed { delay } => (delay, false),
+        Return::Retry { delay, .. }
+        | Return::RetryWithoutCause { delay, .. }
+        | Return::Postponed { delay }
+        | Return::Unreadable { delay } => (delay, true),
+    };
+    (delay > 0).then_some(Stay::Delayed { since: now, is_retrying })
+}
+
 /// Moves a lent job to its next phase.
-fn apply_return(job: &mut Job, how: Return, now: Millis) {
+fn apply_return(job: &mut Job, how: Return, now: Millis, format: Format) {
+    if how.is_attempt() {
+        job.attempts = job.attempts.saturating_add(1);
+        job.misses = 0;
+    }
+
     match how {
-        Return::Snoozed { delay } => make_ready_after(job, now, delay),
+        Return::Snoozed { delay } | Return::Postponed { delay } => {
+            make_ready_after(job, now, delay)
+        }
         Return::Unbegun => job.phase = Phase::Waiting,
         Return::Missing => {
             job.phase = Phase::Waiting;
             job.misses = job.misses.saturating_add(1);
         }
         Return::Unreadable { delay } => {
-            job.set_reason(Some(UNREADABLE.into()));
+            let cause = (format >= Format::Four).then_some(JobCause::Unreadable);
+            job.set_reason(Some(UNREADABLE.into()), cause);
             make_ready_after(job, now, delay);
         }
-        Return::Retry { delay, reason } => {
-            count_failed_attempt(job, reason);
+        Return::Retry { delay, reason, cause } => {
+            job.set_reason_of_retry(reason, cause);
             make_ready_after(job, now, delay);
         }
-        Return::Fail { reason } => {
-            count_failed_attempt(job, reason);
-            job.phase = Phase::Failed;
-            job.time = now;
+        Return::RetryWithoutCause { delay, reason } => {
+            job.set_reason(Some(reason), None);
+            make_ready_after(job, now, delay);
         }
+        Return::Fail { reason, cause } => job.fail(reason, Some(cause), now),
+        Return::FailWithoutCause { reason } => job.fail(reason, None, now),
     }
-}
-
-fn count_failed_attempt(job: &mut Job, reason: Box<str>) {
-    job.attempts = job.attempts.saturating_add(1);
-    job.misses = 0;
-    job.set_reason(Some(reason));
 }
 
 /// Makes a job ready after a delay, or at once if that is 0.

@@ -20,6 +20,7 @@ use super::{
     End, Job, Options, QueueNumber, State,
     batch_snapshot::{BatchSnapshot, LaterBatches},
     history::Ends,
+    stays::Stay,
     tombstones::Tombstones,
     usage,
 };
@@ -27,8 +28,10 @@ use crate::{
     JobState,
     base::content,
     entry::{
-        JobNumber, Millis,
-        backup::{Additions, Head, Record, SavedJob, SavedQueue, SavedSchedule, Section},
+        Background, JobNumber, Millis,
+        backup::{
+            Additions, Head, JobRecord, Record, SavedJob, SavedQueue, SavedSchedule, Section,
+        },
     },
     options::retry::Retries,
 };
@@ -74,6 +77,7 @@ pub(crate) struct LaterTables {
     jobs: SeqMap<Job>,
     options: SeqMap<Options>,
     retries: SeqMap<Retries>,
+    stays: SeqMap<Stay>,
     batches: LaterBatches,
     forgotten_ids: u64,
     blobs: PinnedBlobs,
@@ -84,6 +88,7 @@ struct Tables {
     jobs: SeqMap<Job>,
     options: SeqMap<Options>,
     retries: SeqMap<Retries>,
+    stays: SeqMap<Stay>,
     tombstones: Tombstones,
     running: BTreeSet<JobNumber>,
     /// The running jobs that have no further attempt.
@@ -124,6 +129,7 @@ impl<B: Contents> Snapshot<B> {
                 jobs: jobs.table().clone(),
                 options: jobs.all_options().clone(),
                 retries: jobs.all_retries().clone(),
+                stays: jobs.all_stays().clone(),
                 tombstones: jobs.tombstones().clone(),
                 last_attempts,
                 running,
@@ -131,7 +137,7 @@ impl<B: Contents> Snapshot<B> {
             next_job: 0,
             next_part: 0,
             remembered: state.remembered.ends().clone(),
-            batches: BatchSnapshot::new(&state.batches, now, wall),
+            batches: BatchSnapshot::new(state, now, wall),
             forgotten_ids: state.remembered.forgotten(),
             blobs,
         };
@@ -202,6 +208,7 @@ impl<B: Contents> Snapshot<B> {
         self.tables.jobs.drop_chunks_before(self.next_job);
         self.tables.options.drop_chunks_before(self.next_job);
         self.tables.retries.drop_chunks_before(self.next_job);
+        self.tables.stays.drop_chunks_before(self.next_job);
         Ok(sections.into_values().collect())
     }
 
@@ -255,33 +262,43 @@ impl<B: Contents> Snapshot<B> {
 
         self.next_job = number + 1;
         self.next_part = 0;
-        let mut saved = self.save_job(number, job);
+        let mut record = self.record_of(number, job, content);
         if is_lost {
-            saved.state = JobState::Failed;
-            saved.reason = Some(content::LOST.into());
+            self.save_as_failed(&mut record, content::LOST);
         }
+        Ok(Some((job.queue, record.into())))
+    }
 
+    fn record_of(&self, number: JobNumber, job: &Job, content: Bytes) -> JobRecord {
         let role = self.batches.save_role(number, job).filter(|_| self.additions.has_later_records);
-        let record = match role {
-            Some(role) => Record::JobWithRole(Box::new(saved), content, Box::new(role)),
-            None => Record::Job(Box::new(saved), content),
+        let mut record = JobRecord {
+            job: Box::new(self.save_job(number, job)),
+            content,
+            role: role.map(Box::new),
+            supplement: job.supplement(self.tables.stays.get(number).copied()),
         };
-        Ok(Some((job.queue, record)))
+
+        // A last attempt that is running counts as one that has failed.
+        if self.tables.last_attempts.contains(&number) {
+            record.job.attempts = record.job.attempts.saturating_add(1);
+            self.save_as_failed(&mut record, CUT_SHORT);
+        }
+        record
+    }
+
+    /// Lets a job fail in the backup alone, at the moment that it shows.
+    fn save_as_failed(&self, record: &mut JobRecord, reason: &str) {
+        record.job.state = JobState::Failed;
+        record.job.time = self.head.taken_at;
+        record.job.reason = Some(reason.into());
+        record.supplement.background = Background::default();
     }
 
     fn save_job(&self, number: JobNumber, job: &Job) -> SavedJob {
         let options = self.tables.options.get(number).cloned().unwrap_or_default();
         let retries = self.tables.retries.get(number).unwrap_or(&Retries::NONE);
 
-        // A last attempt that is running counts as one that has failed.
-        let is_cut_short = self.tables.last_attempts.contains(&number);
-        let state = if is_cut_short {
-            JobState::Failed
-        } else {
-            job.phase.idle_state()
-        };
-        let reason = if is_cut_short { Some(CUT_SHORT) } else { job.reason() };
-        let attempts = u32::from(job.attempts) + u32::from(is_cut_short);
+        let failed_earlier = self.tables.stays.get(number).map_or(0, |stay| stay.failed_earlier());
 
         let expires = match options.expires {
             Options::NEVER => None,
@@ -289,12 +306,12 @@ impl<B: Contents> Snapshot<B> {
         };
         SavedJob {
             id: job.id(),
-            state,
-            time: self.wall(job.time),
+            state: job.phase.idle_state(),
+            time: self.wall(job.time).saturating_sub(failed_earlier),
             pushed_at: job.pushed_at,
-            attempts: retries.overflow.saturating_add(attempts),
+            attempts: retries.overflow.saturating_add(job.attempts.into()),
             retries: Retries::new(retries.attempts, retries.backoff),
-            reason: reason.map(Into::into),
+            reason: job.reason().map(Into::into),
             unique: job.unique().map(Into::into),
             remember: job.details.as_ref().map_or(0, |details| details.remember),
             priority: options.priority,
@@ -329,13 +346,15 @@ impl Snapshot {
             options.group.as_deref().map_or(0, |name| usage::allocated(name.len()))
         });
         let retries = self.tables.retries.memory_apart_from(&later.retries, |_, _| 0);
+        let stays = self.tables.stays.memory_apart_from(&later.stays, |_, _| 0);
 
         // The snapshot has the tree of the remembered ids, but not their hash table, which is the other half.
         let forgotten = later.forgotten_ids.saturating_sub(self.forgotten_ids);
         let ids = forgotten.min(self.remembered.len() as u64) * usage::REMEMBERED_ID / 2;
 
         let batches = self.batches.pinned_memory(&later.batches);
-        jobs + options + retries + ids + batches + self.blobs.memory_apart_from(&later.blobs)
+        let blobs = self.blobs.memory_apart_from(&later.blobs);
+        jobs + options + retries + stays + ids + batches + blobs
     }
 }
 
@@ -355,6 +374,7 @@ impl LaterTables {
             jobs: state.jobs.table().clone(),
             options: state.jobs.all_options().clone(),
             retries: state.jobs.all_retries().clone(),
+            stays: state.jobs.all_stays().clone(),
             batches: LaterBatches::new(&state.batches),
             forgotten_ids: state.remembered.forgotten(),
             blobs,

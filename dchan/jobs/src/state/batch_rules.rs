@@ -2,6 +2,10 @@
 //!
 //! A job changes the counts of its batch when it is added, fails for good, is retried after that, or is removed. The
 //! [`Applier`] does each of these in one place, from which it calls this module.
+//!
+//! A batch is *incomplete* if members have failed or were removed. At its end, a follow-up that
+//! [needs all of them](Job::needs_complete_batch) is *held back*: it fails without an attempt. Any other is *released*.
+//! Until then, the retry of a failed member reopens the batch.
 
 use dchan_core::JobId;
 
@@ -9,8 +13,12 @@ use super::{
     End, Job, Phase, State,
     apply::{Applier, known},
     batches::{Batch, FollowUp, Stage},
+    stays::Stay,
 };
-use crate::entry::{JobNumber, Millis, Outcome, Progress, Role};
+use crate::{
+    BatchCounts,
+    entry::{Format, JobCause, JobNumber, Millis, Outcome, Progress, Role},
+};
 
 /// The number of batches that one entry resumes or forgets, so that none holds the state's lock for long.
 pub(crate) const MAX_BATCHES_AT_ONCE: usize = 10_000;
@@ -30,14 +38,36 @@ pub(super) fn check_push(applier: &mut Applier<'_>, id: JobId, role: &Role) -> O
     }
 }
 
-/// Enters a new job into its batch, which begins if it has not. A follow-up closes the batch, and waits for its end.
-pub(super) fn on_added(state: &mut State, number: JobNumber, job: &mut Job) {
+/// Returns the position of a job that is about to be replaced by one with this role, if both are members of one batch. The
+/// new job takes it over, so that the batch has lost no member.
+pub(super) fn position_for_replacement(
+    state: &State,
+    replaced: JobNumber,
+    role: Option<&Role>,
+) -> Option<u64> {
+    let &Role::Member(id) = role? else {
+        return None;
+    };
+    let is_same_batch =
+        state.jobs.get(replaced)?.role() == role && state.batches.get(id)?.has_member(replaced);
+    if state.format < Format::Four || !is_same_batch {
+        return None;
+    }
+    state.batches.members().positions.get(replaced).copied()
+}
+
+/// Enters a new job into its batch, which begins if it has not. A member can take over a vacant `position`. A follow-up
+/// closes the batch, and waits for its end.
+pub(super) fn on_added(state: &mut State, number: JobNumber, job: &mut Job, position: Option<u64>) {
     let State { batches, now, .. } = state;
     match job.role() {
         Some(&Role::Member(id)) => {
             batches.insert(id, Batch::new(job.queue, job.stamp(number), *now));
             batches.add_queue(id, job.queue);
-            batches.join(id, *now, number, job.phase.into());
+            match position {
+                Some(position) => batches.rejoin(id, *now, number, position, job.phase.into()),
+                None => batches.join(id, *now, number, job.phase.into()),
+            }
         }
         Some(&Role::FollowUp(id)) => {
             batches.insert(id, Batch::new(job.queue, job.stamp(number), *now));
@@ -63,7 +93,8 @@ pub(super) fn before_change(state: &mut State, number: JobNumber, to: Progress) 
 }
 
 /// Counts a job that has left its queue.
-pub(super) fn on_removed(state: &mut State, number: JobNumber, job: &Job, end: End) {
+pub(super) fn on_removed(applier: &mut Applier<'_>, number: JobNumber, job: &Job, end: End) {
+    let now = applier.state.now;
     match job.role() {
         Some(&Role::Member(id)) => {
             // A failed member that is discarded stays failed. But a worker that was considered lost can complete it.
@@ -72,20 +103,21 @@ pub(super) fn on_removed(state: &mut State, number: JobNumber, job: &Job, end: E
                 _ if job.phase == Phase::Failed => Progress::Failed,
                 End::Cancelled | End::Expired => Progress::Removed,
             };
-            state.batches.leave(id, state.now, number, to);
+            if job.phase == Phase::Failed && to == Progress::Done {
+                reopen_unless_followed(applier, id, number);
+            }
+            applier.state.batches.leave(id, now, number, to);
         }
         Some(&Role::FollowUp(id)) => {
-            let left = match job.awaited_batch() {
-                Some(_) => FollowUp::Missing,
-                None => FollowUp::Over,
-            };
-            state.batches.update(id, state.now, |batch| batch.follow_up = left);
+            let is_released = job.awaited_batch().is_none() && !job.is_held_back();
+            let left = if is_released { FollowUp::Over } else { FollowUp::Missing };
+            applier.state.batches.update(id, now, |batch| batch.follow_up = left);
         }
         Some(Role::Event(_)) | None => {}
     }
 }
 
-/// Ends the batches that are complete, and forgets the old ones. This comes last in an entry, so that a batch does not end
+/// Ends the closed batches without unfinished members, and forgets the old ones. This comes last in an entry, so that a batch does not end
 /// between the removal of a member and the addition of its replacement.
 pub(super) fn conclude(applier: &mut Applier<'_>) {
     let now = applier.state.now;
@@ -97,7 +129,7 @@ pub(super) fn conclude(applier: &mut Applier<'_>) {
         applier.state.batches.update(id, now, |batch| batch.is_restored = false);
     }
 
-    while let Some(id) = applier.state.batches.first_in(Stage::Complete) {
+    while let Some(id) = applier.state.batches.first_in(Stage::Ending) {
         end(applier, id);
     }
 
@@ -134,14 +166,8 @@ pub(super) fn reopen(applier: &mut Applier<'_>, id: JobId) -> Result<(), Outcome
         match job.phase {
             Phase::Lent => return Err(Outcome::FollowUpLent(job.id())),
             // It waits once it is retried.
-            Phase::Failed => {}
-            Phase::Waiting | Phase::Delayed => {
-                applier.mark_changed(job.queue);
-                applier.state.jobs.update(number, |job, options| {
-                    job.wait_for_batch();
-                    options.is_started = false;
-                });
-            }
+            Phase::Failed if !job.is_held_back() => {}
+            Phase::Waiting | Phase::Delayed | Phase::Failed => wait_again(applier, number),
         }
     }
 
@@ -150,6 +176,58 @@ pub(super) fn reopen(applier: &mut Applier<'_>, id: JobId) -> Result<(), Outcome
         batch.is_restored = true;
     });
     Ok(())
+}
+
+/// Reopens the batch of a failed job that is about to be retried, unless its follow-up has been released.
+pub(super) fn reopen_for_member(applier: &mut Applier<'_>, member: JobNumber) {
+    if let Some(&Role::Member(id)) = applier.state.jobs.get(member).and_then(Job::role) {
+        reopen_unless_followed(applier, id, member);
+    }
+}
+
+fn reopen_unless_followed(applier: &mut Applier<'_>, id: JobId, member: JobNumber) {
+    let batch = applier.state.batches.get(id);
+    let has_ended = batch.is_some_and(|batch| batch.has_ended && batch.has_member(member));
+    if !has_ended || applier.state.format < Format::Four {
+        return;
+    }
+
+    match living_follow_up(applier, id) {
+        FollowUp::Missing => {}
+        FollowUp::Stored(number)
+            if applier.state.jobs.get(number).is_some_and(Job::is_held_back) =>
+        {
+            wait_again(applier, number);
+        }
+        FollowUp::Stored(_) | FollowUp::Over => return,
+    }
+    applier
+        .state
+        .batches
+        .update(id, applier.state.now, |batch| batch.has_ended = false);
+}
+
+/// Lets a follow-up that is not lent wait for its batch once more.
+fn wait_again(applier: &mut Applier<'_>, number: JobNumber) {
+    let Some(job) = applier.state.jobs.get(number) else {
+        return;
+    };
+
+    applier.mark_changed(job.queue);
+    applier.state.jobs.update(number, |job, options| {
+        job.wait_for_batch();
+        options.is_started = false;
+    });
+    note_waiting(applier.state, number);
+}
+
+/// Notes that a follow-up waits for its batch again from now on.
+pub(super) fn note_waiting(state: &mut State, number: JobNumber) {
+    if state.format >= Format::Four {
+        state
+            .jobs
+            .set_stay(number, Stay::Delayed { since: state.now, is_retrying: false });
+    }
 }
 
 /// Returns whether a job is the follow-up of a batch that has not ended.
@@ -172,7 +250,35 @@ fn end(applier: &mut Applier<'_>, id: JobId) {
         && job.awaited_batch().is_some()
     {
         applier.end_delay(job.queue, number);
+        hold_back_if_incomplete(applier, number);
     }
+}
+
+/// Lets a follow-up that has just become ready fail, if it needs a complete batch and has none.
+pub(super) fn hold_back_if_incomplete(applier: &mut Applier<'_>, number: JobNumber) {
+    let State { jobs, batches, now, .. } = &mut *applier.state;
+    let Some(job) = jobs.get(number).filter(|job| job.needs_complete_batch()) else {
+        return;
+    };
+    let Some(&Role::FollowUp(id)) = job.role() else {
+        return;
+    };
+    let Some(batch) = batches.get(id).filter(|batch| batch.has_ended && !batch.is_complete())
+    else {
+        return;
+    };
+
+    let queue = job.queue;
+    let BatchCounts { total, failed, removed, .. } = batch.counts();
+    let members = if total == 1 { "member" } else { "members" };
+    let reason = format!(
+        "its batch is incomplete: of {total} {members}, {failed} failed and {removed} removed"
+    );
+    jobs.update(number, |job, _| job.fail(reason.into(), Some(JobCause::IncompleteBatch), *now));
+    jobs.set_stay(number, Stay::failed(applier.wall));
+
+    applier.tally(queue).failed += 1;
+    applier.applied.ended.push(number);
 }
 
 /// Returns the follow-up of a batch. If that was cancelled with its group, it is swept first.

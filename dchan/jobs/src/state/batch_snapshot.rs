@@ -9,7 +9,12 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use dchan_core::{JobId, Namespace};
 use imbl::OrdMap;
 
-use super::{Batch, Batches, Job, QueueNumber, batches::FollowUp, members::Members, usage};
+use super::{
+    Batch, Batches, Job, QueueNumber, State,
+    batches::{FollowUp, Stage},
+    members::Members,
+    usage,
+};
 use crate::entry::{
     JobNumber, Millis, Role,
     backup::{Record, SavedBatch, SavedRole},
@@ -27,6 +32,8 @@ pub(super) struct BatchSnapshot {
     /// The batches that may still have to be saved.
     all: OrdMap<JobId, Batch>,
     members: Members,
+    /// The batches whose follow-ups are held back.
+    held_back: BTreeSet<JobId>,
     /// How many batches the state had added or removed.
     turnover: u64,
     /// The moment by the clock of the Raft group, and in milliseconds since 1970.
@@ -45,8 +52,19 @@ pub(super) struct LaterBatches {
 }
 
 impl BatchSnapshot {
-    pub(super) fn new(batches: &Batches, now: Millis, wall: Millis) -> Self {
+    pub(super) fn new(state: &State, now: Millis, wall: Millis) -> Self {
+        let State { batches, jobs, .. } = state;
+
+        let mut held_back = BTreeSet::new();
+        for (id, batch) in batches.in_stage(Stage::Followed) {
+            let follow_up = batch.ready_follow_up().and_then(|number| jobs.get(number));
+            if follow_up.is_some_and(Job::is_held_back) {
+                held_back.insert(id);
+            }
+        }
+
         Self {
+            held_back,
             all: batches.all().clone(),
             members: batches.members().clone(),
             turnover: batches.turnover,
@@ -100,7 +118,7 @@ impl BatchSnapshot {
             saved.position = self.members.positions.get(number).copied();
         }
 
-        saved.batch = Some(self.describe(batch));
+        saved.batch = Some(self.describe(id, batch));
         Some(saved)
     }
 
@@ -126,7 +144,7 @@ impl BatchSnapshot {
             return;
         }
 
-        let saved = Box::new(self.describe(batch));
+        let saved = Box::new(self.describe(id, batch));
         let mut pages = self.members.pages_of(id).map(|(first, page)| (first, *page)).peekable();
 
         // A batch without members gets a record too.
@@ -140,13 +158,14 @@ impl BatchSnapshot {
         }
     }
 
-    fn describe(&self, batch: &Batch) -> SavedBatch {
+    fn describe(&self, id: JobId, batch: &Batch) -> SavedBatch {
+        let is_released = batch.follow_up != FollowUp::Missing && !self.held_back.contains(&id);
         let since = batch.since.saturating_add(self.wall).saturating_sub(self.now);
         SavedBatch {
             stamp: batch.stamp,
             is_closed: batch.is_closed,
             ended_at: batch.has_ended.then_some(since),
-            is_followed: batch.has_ended && batch.follow_up != FollowUp::Missing,
+            is_followed: batch.has_ended && is_released,
         }
     }
 }

@@ -52,8 +52,13 @@ fn disturb(rng: &mut fastrand::Rng, replica: &mut Replica, id: JobId) {
     match rng.u8(..9) {
         0 => drop(replica.apply(vec![lend])),
         1 => drop(replica.apply(vec![Op::Done(job), Op::Done(job)])),
-        2 | 3 => drop(replica.apply(vec![lend, Op::Back(job, Return::Fail { reason })])),
-        4 => drop(replica.apply(vec![lend, Op::Back(job, Return::Retry { delay: 2, reason })])),
+        2 | 3 => {
+            drop(replica.apply(vec![lend, Op::Back(job, Return::FailWithoutCause { reason })]))
+        }
+        4 => drop(
+            replica
+                .apply(vec![lend, Op::Back(job, Return::RetryWithoutCause { delay: 2, reason })]),
+        ),
         5 => replica.steps(vec![Step::Retry(vec![job], None)]),
         6 => replica.steps(vec![Step::Discard(vec![job], None)]),
         7 => replica.steps(vec![Step::Cancel { queue: queue(), id, running: Some(job) }]),

@@ -63,7 +63,7 @@ pub(crate) struct Batch {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum FollowUp {
-    /// The batch has had none, or one that was removed before the end.
+    /// The batch has had none, or one that was removed before the end, or while it was held back.
     Missing,
     Stored(JobNumber),
     /// It has left its queue after the end.
@@ -79,7 +79,7 @@ pub(super) enum Stage {
     /// It is open, and has no unfinished members.
     Idle,
     /// It is closed, has no unfinished members, and ends with the entry that is being applied.
-    Complete,
+    Ending,
     /// It has ended, and stays for its follow-up.
     Followed,
     /// It has ended, and stays only for its counts.
@@ -353,6 +353,11 @@ impl Batch {
         }
     }
 
+    /// Returns whether all its members are done, and none has failed or was removed.
+    pub(super) fn is_complete(&self) -> bool {
+        self.done >= self.total
+    }
+
     pub(crate) fn is_abandoned(&self, now: Millis) -> bool {
         self.stage() == Stage::Idle && now.saturating_sub(self.since) >= ABANDONED_AFTER
     }
@@ -370,7 +375,7 @@ impl Batch {
         } else if self.unfinished > 0 {
             Stage::Active
         } else if self.is_closed {
-            Stage::Complete
+            Stage::Ending
         } else {
             Stage::Idle
         }

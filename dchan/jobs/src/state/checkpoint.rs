@@ -7,7 +7,8 @@
 //! of the schedules then precede that of the jobs, in which each job is followed by its options, if it has any.
 //!
 //! Format 2 always has those parts, and ends with what [`freeze_format_2`] writes. Format 3 has the role of each job
-//! after its options, and goes on with what [`freeze_format_3`] writes.
+//! after its options, and goes on with what [`freeze_format_3`] writes. Format 4 has the flags of each job after its
+//! role, and ends with the stays of the jobs.
 
 use std::{
     convert::Infallible,
@@ -18,7 +19,8 @@ use dchan_raft::internal::{Frozen, SeqMap};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{
-    Job, Options, Queue, QueueNumber, Schedule, ScheduleKey, State, Throttle, Usage, topics, usage,
+    Job, Options, Queue, QueueNumber, Schedule, ScheduleKey, State, Throttle, Usage,
+    details::Flags, topics, usage,
 };
 use crate::entry::{Format, Millis};
 
@@ -67,6 +69,10 @@ pub(super) fn freeze(state: &State) -> Frozen {
     }
     if state.format >= Format::Three {
         later_formats.push(freeze_format_3(state));
+    }
+    if state.format >= Format::Four {
+        let stays = state.jobs.all_stays().clone();
+        later_formats.push(Box::new(move |to| write_list(to, stays.iter())));
     }
 
     let is_extended = state.format >= Format::Two
@@ -193,7 +199,17 @@ pub(super) fn load(from: &mut dyn Read, keep: Keep) -> io::Result<State> {
             state.jobs.insert(number, job, options.unwrap_or_default());
         }
     };
-    if format >= Format::Three {
+    if format >= Format::Four {
+        read_list(from, |(number, mut job, options, role, flags): (_, Job, _, _, _)| {
+            if let Some(role) = role {
+                job.set_role(role);
+            }
+            if let Some(flags) = flags {
+                job.set_flags(flags);
+            }
+            add_job(number, job, options);
+        })?;
+    } else if format >= Format::Three {
         read_list(from, |(number, mut job, options, role): (_, Job, _, _)| {
             if let Some(role) = role {
                 job.set_role(role);
@@ -217,6 +233,9 @@ pub(super) fn load(from: &mut dyn Read, keep: Keep) -> io::Result<State> {
     }
     if format >= Format::Three {
         load_format_3(&mut state, from, keep)?;
+    }
+    if format >= Format::Four {
+        keep.read_list(from, |(job, stay)| state.jobs.set_stay(job, stay))?;
     }
     if !is_consistent {
         return Err(malformed());
@@ -318,7 +337,13 @@ fn write_jobs(
             .iter_from(last_written.unwrap_or(0))
             .filter(|(number, _)| Some(*number) != last_written);
         let frame: Vec<_> = unwritten.take(ITEMS_PER_FRAME).collect();
-        if format >= Format::Three {
+        if format >= Format::Four {
+            let with_flags = frame.iter().map(|&(number, job)| {
+                let flags = Some(job.flags()).filter(|flags| *flags != Flags::default());
+                (number, job, options.get(number), job.role(), flags)
+            });
+            write_frame(to, &Vec::from_iter(with_flags))?;
+        } else if format >= Format::Three {
             let with_roles = frame
                 .iter()
                 .map(|&(number, job)| (number, job, options.get(number), job.role()));

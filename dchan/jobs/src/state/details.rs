@@ -12,7 +12,7 @@ use foldhash::fast::RandomState;
 use serde::{Deserialize, Serialize};
 
 use super::{QueueNumber, history::shrink_if_sparse, usage};
-use crate::entry::{Millis, Role};
+use crate::entry::{JobCause, Millis, Role, Supplement};
 
 #[derive(Clone, Debug, Default, Eq, Hash, Serialize, Deserialize)]
 #[expect(clippy::derived_hash_with_manual_eq, reason = "both look at all fields")]
@@ -27,6 +27,19 @@ pub(super) struct Details {
     /// Formats 1 and 2 lack this, so a checkpoint has it beside the job.
     #[serde(skip)]
     pub(super) role: Option<Box<Role>>,
+    /// The same for formats 1 to 3.
+    #[serde(skip)]
+    pub(super) flags: Flags,
+}
+
+/// The parts of a job's [`Supplement`] that many jobs have in common.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub(super) struct Flags {
+    /// It is `None` for a reason that an earlier format has stored.
+    pub(super) cause: Option<JobCause>,
+    pub(super) was_lost_again: bool,
+    pub(super) has_chosen_id: bool,
+    pub(super) needs_complete_batch: bool,
 }
 
 /// The details that several jobs of a queue could have, each with the number of those that do.
@@ -49,9 +62,21 @@ impl Details {
     }
 }
 
+impl From<Supplement> for Flags {
+    fn from(supplement: Supplement) -> Self {
+        let Supplement { has_chosen_id, needs_complete_batch, background } = supplement;
+        Self {
+            cause: background.cause,
+            was_lost_again: background.was_lost_again,
+            has_chosen_id,
+            needs_complete_batch,
+        }
+    }
+}
+
 impl PartialEq for Details {
     fn eq(&self, other: &Self) -> bool {
-        let Self { unique, reason, parts, remember, role } = self;
+        let Self { unique, reason, parts, remember, role, flags } = self;
 
         // With `==`, the parts would go to `memcmp`, which some processors run very slowly for the dangling pointer of an
         // empty slice.
@@ -60,6 +85,7 @@ impl PartialEq for Details {
             && *unique == other.unique
             && *reason == other.reason
             && *role == other.role
+            && *flags == other.flags
     }
 }
 

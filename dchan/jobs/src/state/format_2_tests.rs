@@ -145,7 +145,7 @@ fn recorded_additions_lead_to_the_recorded_checkpoint() {
             Step::ResumeRestored(restored.clone()),
             Step::Restored(restored, at(1)),
         ]),
-        Op::Back(1, Return::Retry { delay: 6, reason: "busy".into() }),
+        Op::Back(1, Return::RetryWithoutCause { delay: 6, reason: "busy".into() }),
         grant(7, 100),
         grant(8, 200),
         Op::Revoke { name: "s".into(), offer: 7 },

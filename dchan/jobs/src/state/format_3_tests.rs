@@ -53,7 +53,7 @@ fn a_bound_refuses_only_what_would_add_a_job() {
     assert_eq!(replica.step(replacing(2, "b")), Outcome::Added);
     replica.apply(vec![
         Op::Lend { job: 2, is_counted: false },
-        Op::Back(2, Return::Fail { reason: "no".into() }),
+        Op::Back(2, Return::FailWithoutCause { reason: "no".into() }),
     ]);
     reload(&mut replica);
 

@@ -5,10 +5,12 @@
 //!
 //! A job's *number* is given in push order, and is unique among all queues. Its *id* is what users see, and can be used
 //! again once the job is over. Its *key* is the unique key of its push, whereas a *group key* is the hash of its
-//! group's name. Its content is not here, but in the *blobs* that Raft keeps on the disk.
+//! group's name. From format 4 on, a failed job keeps the text of its key, but does not *hold* it.
+//!
+//! The content of a job is not here, but in the *blobs* that Raft keeps on the disk.
 
 use std::{
-    collections::{BTreeMap, BTreeSet, HashMap},
+    collections::{BTreeMap, BTreeSet, HashMap, hash_map::Entry},
     iter::successors,
     sync::Arc,
 };
@@ -19,11 +21,13 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     QueueNumber,
-    details::{Details, SharedDetails},
+    details::{Details, Flags, SharedDetails},
+    earlier_formats,
     history::shrink_if_sparse,
     id_index::IdIndex,
     number_set::NumberSet,
     ready::{GroupKey, Ready, Standing, group_key},
+    stays::Stay,
     tombstones::{Tombstone, Tombstones},
     usage::{self, Usage, Usages},
     waits::Waits,
@@ -31,7 +35,7 @@ use super::{
 use crate::{
     JobState, Priority,
     base::{content::PART_LEN, hash::hash_u64},
-    entry::{JobNumber, Millis, Role},
+    entry::{Background, Format, JobCause, JobNumber, Millis, Role, Supplement},
     options::retry::Retries,
 };
 
@@ -87,18 +91,20 @@ static NO_OPTIONS: Options = Options {
     is_cancelled: false,
 };
 
-/// The unfinished jobs. Checkpoints contain only the three tables and the tombstones, from which the indexes are rebuilt.
+/// The unfinished jobs. Checkpoints contain only the four tables and the tombstones, from which the indexes are rebuilt.
 #[derive(Default)]
 pub(crate) struct Jobs {
     table: SeqMap<Job>,
     options: SeqMap<Options>,
     retries: SeqMap<Retries>,
+    stays: SeqMap<Stay>,
     tombstones: Tombstones,
     /// Exceeds the numbers of all jobs in the table.
     end: JobNumber,
     /// The jobs by their ids.
     ids: IdIndex,
-    /// The jobs by their unique keys.
+    /// The jobs by their unique keys. From format 4 on, it depends on a member's last checkpoint which failed jobs are
+    /// here, so lookups skip those.
     keys: HashMap<(QueueNumber, Box<str>), JobNumber>,
     phases: BTreeMap<(QueueNumber, Phase), NumberSet>,
     /// The delayed jobs, by the time at which they become ready.
@@ -172,6 +178,11 @@ impl Phase {
             Self::Failed => JobState::Failed,
         }
     }
+
+    /// Returns whether a job in this phase can have a [`Stay`].
+    fn has_stay(self) -> bool {
+        matches!(self, Self::Delayed | Self::Failed)
+    }
 }
 
 impl Job {
@@ -185,6 +196,51 @@ impl Job {
 
     pub(crate) fn reason(&self) -> Option<&str> {
         self.details.as_ref()?.reason.as_deref()
+    }
+
+    /// Returns the kind of its reason, if it has one.
+    pub(crate) fn cause(&self) -> Option<JobCause> {
+        let reason = self.reason()?;
+        Some(self.flags().cause.unwrap_or_else(|| earlier_formats::cause_of(reason)))
+    }
+
+    /// Returns whether its last attempt was a [loss](JobCause::is_loss).
+    pub(crate) fn was_lost(&self) -> bool {
+        self.cause().is_some_and(JobCause::is_loss)
+    }
+
+    /// Returns whether its last two attempts were losses, and it gets another.
+    pub(crate) fn was_lost_again(&self) -> bool {
+        match self.flags().cause {
+            Some(_) => self.flags().was_lost_again,
+            None => self.reason().is_some_and(earlier_formats::was_lost_again),
+        }
+    }
+
+    /// Returns whether it is a follow-up that fails unless all members of its batch are done.
+    pub(crate) fn needs_complete_batch(&self) -> bool {
+        self.flags().needs_complete_batch
+    }
+
+    /// Returns whether it is a follow-up that has failed because its batch is incomplete.
+    pub(crate) fn is_held_back(&self) -> bool {
+        self.phase == Phase::Failed && self.flags().cause == Some(JobCause::IncompleteBatch)
+    }
+
+    pub(super) fn flags(&self) -> Flags {
+        self.details.as_ref().map(|details| details.flags).unwrap_or_default()
+    }
+
+    /// Returns what format 4 stores about the job, which has this stay.
+    pub(super) fn supplement(&self, stay: Option<Stay>) -> Supplement {
+        let Flags { cause, was_lost_again, has_chosen_id, needs_complete_batch } = self.flags();
+        let mut background = Background { cause, was_lost_again, ..Background::default() };
+        match stay {
+            Some(Stay::Delayed { is_retrying, .. }) => background.is_retrying = Some(is_retrying),
+            Some(Stay::Failed { at, .. }) => background.failed_at = at,
+            None => {}
+        }
+        Supplement { has_chosen_id, needs_complete_batch, background }
     }
 
     pub(crate) fn role(&self) -> Option<&Role> {
@@ -206,13 +262,28 @@ impl Job {
 
     /// Delays a follow-up for ever. The end of its batch cuts that short.
     pub(super) fn wait_for_batch(&mut self) {
+        if self.is_held_back() {
+            self.set_reason(None, None);
+        }
         self.phase = Phase::Delayed;
         self.time = Options::NEVER;
+    }
+
+    /// Lets the job fail for good.
+    pub(super) fn fail(&mut self, reason: Box<str>, cause: Option<JobCause>, now: Millis) {
+        self.set_reason(Some(reason), cause);
+        self.phase = Phase::Failed;
+        self.time = now;
     }
 
     /// Gives a role to a job that is not in the tables yet.
     pub(super) fn set_role(&mut self, role: Role) {
         Arc::make_mut(self.details.get_or_insert_default()).role = Some(Box::new(role));
+    }
+
+    /// Like [`set_role`](Self::set_role), for its flags.
+    pub(super) fn set_flags(&mut self, flags: Flags) {
+        Arc::make_mut(self.details.get_or_insert_default()).flags = flags;
     }
 
     /// Returns whether a worker may ever have had the job.
@@ -235,7 +306,7 @@ impl Job {
         self.loans
     }
 
-    /// Returns whether the id stays taken after the job is over.
+    /// Returns whether the id stays taken after the job is over, however it ends.
     pub(crate) fn will_be_remembered(&self) -> bool {
         self.details.as_ref().is_some_and(|details| details.remember > 0)
     }
@@ -258,7 +329,8 @@ impl Job {
         hash_u64(hash_u64(number) ^ loan)
     }
 
-    pub(super) fn set_reason(&mut self, reason: Option<Box<str>>) {
+    /// Replaces the reason. The entries of formats 1 to 3 give it no cause.
+    pub(super) fn set_reason(&mut self, reason: Option<Box<str>>, cause: Option<JobCause>) {
         // A job gets no details just to say that it has no reason.
         if reason.is_none() && self.details.is_none() {
             return;
@@ -267,6 +339,15 @@ impl Job {
         // Other jobs may share the details, and must keep their reason.
         let details = Arc::make_mut(self.details.get_or_insert_default());
         details.reason = reason;
+        details.flags.cause = cause;
+        details.flags.was_lost_again = false;
+    }
+
+    /// Like [`set_reason`](Self::set_reason), for an attempt after which the job gets another.
+    pub(super) fn set_reason_of_retry(&mut self, reason: Box<str>, cause: JobCause) {
+        let was_lost_again = cause.is_loss() && self.was_lost();
+        self.set_reason(Some(reason), Some(cause));
+        self.set_flags(Flags { was_lost_again, ..self.flags() });
     }
 }
 
@@ -288,6 +369,31 @@ impl Jobs {
     pub(crate) fn attempts(&self, number: JobNumber, job: &Job) -> u32 {
         let attempts = self.retries(number).overflow.saturating_add(job.attempts.into());
         attempts.min(u32::MAX - 2)
+    }
+
+    /// Returns when a job has got into its phase, or has become ready if it is lent. That is 0 for a job that is delayed
+    /// since its push, or since an entry of formats 1 to 3.
+    pub(crate) fn since(&self, number: JobNumber, job: &Job) -> Millis {
+        match (job.phase, self.stay(number)) {
+            (Phase::Delayed, Some(Stay::Delayed { since, .. })) => since,
+            (Phase::Delayed, _) => 0,
+            _ => job.time,
+        }
+    }
+
+    /// Returns for how long a failed job has been so at the time `now`, also before its import or its restore.
+    pub(crate) fn failed_for(&self, number: JobNumber, job: &Job, now: Millis) -> Millis {
+        let earlier = self.stay(number).map_or(0, Stay::failed_earlier);
+        now.saturating_add(earlier).saturating_sub(job.time)
+    }
+
+    /// Returns how a job has got into its state, for an export.
+    pub(crate) fn background(&self, number: JobNumber, job: &Job) -> Background {
+        job.supplement(self.stay(number)).background
+    }
+
+    pub(super) fn stay(&self, number: JobNumber) -> Option<Stay> {
+        self.stays.get(number).copied()
     }
 
     /// Returns whether a job is under the [tombstone](super::tombstones) of its group.
@@ -338,20 +444,29 @@ impl Jobs {
         })
     }
 
-    /// Returns the dead jobs that have this id or this key.
-    pub(super) fn dead_with(
-        &self,
-        queue: QueueNumber,
-        id: JobId,
-        key: Option<&str>,
-    ) -> Vec<JobNumber> {
+    /// Returns the dead job that has this id.
+    pub(super) fn dead_with_id(&self, queue: QueueNumber, id: JobId) -> Option<JobNumber> {
         if !self.tombstones.has_queue(queue) {
-            return Vec::new();
+            return None;
         }
 
-        let by_id = self.stored_by_id(queue, id).map(|(number, _)| number);
-        let by_key = key.and_then(|key| self.keys.get(&(queue, key.into())).copied());
-        by_id.into_iter().chain(by_key).filter(|number| self.is_dead(*number)).collect()
+        let (number, _) = self.stored_by_id(queue, id)?;
+        self.is_dead(number).then_some(number)
+    }
+
+    /// Returns the dead job that holds this key by the rules of a format.
+    pub(super) fn dead_with_key(
+        &self,
+        queue: QueueNumber,
+        key: &str,
+        format: Format,
+    ) -> Option<JobNumber> {
+        if !self.tombstones.has_queue(queue) {
+            return None;
+        }
+
+        let (number, _) = self.stored_holder(queue, key, format)?;
+        self.is_dead(number).then_some(number)
     }
 
     /// Makes the next lookups of these ids quicker.
@@ -389,12 +504,31 @@ impl Jobs {
         Some(number >> 32)
     }
 
+    /// Returns the job that holds a key when the leader's next entry is applied, which has the latest format.
     pub(crate) fn by_key(&self, queue: QueueNumber, key: &str) -> Option<(JobNumber, &Job)> {
+        self.holder(queue, key, Format::LATEST)
+    }
+
+    /// Returns the job that holds a key by the rules of a format.
+    pub(super) fn holder(
+        &self,
+        queue: QueueNumber,
+        key: &str,
+        format: Format,
+    ) -> Option<(JobNumber, &Job)> {
+        self.stored_holder(queue, key, format)
+            .filter(|(number, _)| !self.is_dead(*number))
+    }
+
+    fn stored_holder(
+        &self,
+        queue: QueueNumber,
+        key: &str,
+        format: Format,
+    ) -> Option<(JobNumber, &Job)> {
         let number = *self.keys.get(&(queue, key.into()))?;
-        if self.is_dead(number) {
-            return None;
-        }
-        Some((number, self.get(number)?))
+        let job = self.get(number)?;
+        (job.phase != Phase::Failed || format < Format::Four).then_some((number, job))
     }
 
     /// Iterates over the jobs of a queue that are in this phase, from the number `first` on. With 0, those are all of
@@ -522,18 +656,24 @@ impl Jobs {
     }
 
     /// Returns whether a job would gain no memory with this reason, because others have it already.
-    pub(crate) fn shares_reason(&self, job: &Job, reason: &str) -> bool {
+    pub(crate) fn shares_reason(&self, job: &Job, reason: &str, cause: JobCause) -> bool {
         let mut details = job.details.as_deref().cloned().unwrap_or_default();
         details.reason = Some(reason.into());
+        details.flags.cause = Some(cause);
+        details.flags.was_lost_again = false;
         job.reason() == Some(reason) || self.shared.has(job.queue, details)
     }
 
     /// Returns the memory that is counted for no queue.
     pub(super) fn overhead(&self) -> u64 {
         // The Raft group's index of blobs has the same gaps as the table, and a third of its size.
-        let gaps =
-            self.table.overhead() / 3 * 4 + self.options.overhead() + self.retries.overhead();
-        gaps as u64 + self.retries.len() as u64 * usage::RETRIES
+        let gaps = self.table.overhead() / 3 * 4
+            + self.options.overhead()
+            + self.retries.overhead()
+            + self.stays.overhead();
+        let retries = self.retries.len() as u64 * usage::RETRIES;
+        let stays = self.stays.len() as u64 * usage::STAY;
+        gaps as u64 + retries + stays
     }
 
     pub(super) fn all_options(&self) -> &SeqMap<Options> {
@@ -544,11 +684,15 @@ impl Jobs {
         &self.retries
     }
 
+    pub(super) fn all_stays(&self) -> &SeqMap<Stay> {
+        &self.stays
+    }
+
     pub(super) fn table(&self) -> &SeqMap<Job> {
         &self.table
     }
 
-    /// Adds a job, whose number, id and key must be free.
+    /// Adds a job, whose number and id must be free. So must its key, unless the job has failed.
     pub(super) fn insert(&mut self, number: JobNumber, mut job: Job, options: Options) {
         let mut memory = usage::of_job(&job, &options);
         memory += self.shared.acquire(job.queue, &mut job.details);
@@ -565,7 +709,11 @@ impl Jobs {
         let after = Indexed::of(&job, &options);
         self.reindex(job.queue, group, number, None, Some(after));
         if let Some(key) = job.unique() {
-            self.keys.insert((job.queue, key.into()), number);
+            // A failed job takes the key from no other.
+            let holder = self.keys.entry((job.queue, key.into())).or_insert(number);
+            if job.phase != Phase::Failed {
+                *holder = number;
+            }
         }
         self.ids.insert((job.queue, job.id), number);
         self.events += usize::from(job.topic().is_some());
@@ -619,6 +767,15 @@ impl Jobs {
             self.options.insert(number, fresh_options);
         }
         self.reindex(queue, group, number, Some(before), Some(after));
+
+        if before.standing.phase.has_stay() && before.standing.phase != after.standing.phase {
+            self.stays.remove(number);
+        }
+    }
+
+    /// Notes how a job has got into the phase that it is in, which must be delayed or failed.
+    pub(super) fn set_stay(&mut self, number: JobNumber, stay: Stay) {
+        self.stays.insert(number, stay);
     }
 
     /// Changes the retry options of a job, which are stored only if any is set.
@@ -644,7 +801,16 @@ impl Jobs {
         }
     }
 
-    /// Frees the unique key of a job, which stays in its queue.
+    /// Lets a failed job that is about to be retried hold its key again, which must be free.
+    pub(super) fn take_key(&mut self, number: JobNumber) {
+        if let Some(job) = self.table.get(number)
+            && let Some(key) = job.unique()
+        {
+            self.keys.insert((job.queue, key.into()), number);
+        }
+    }
+
+    /// Takes the unique key from a job, which stays in its queue.
     pub(super) fn drop_key(&mut self, number: JobNumber) {
         let Some(job) = self.table.get(number) else {
             return;
@@ -652,7 +818,8 @@ impl Jobs {
         let Some(key) = job.unique() else {
             return;
         };
-        self.keys.remove(&(job.queue, key.into()));
+        let key = (job.queue, key.into());
+        self.release_key(key, number);
 
         self.update(number, |job, _| {
             if let Some(details) = &mut job.details {
@@ -672,8 +839,7 @@ impl Jobs {
         let before = Indexed::of(&job, &options);
         self.reindex(job.queue, options.group_key(), number, Some(before), None);
         if let Some(key) = job.unique() {
-            self.keys.remove(&(job.queue, key.into()));
-            shrink_if_sparse(&mut self.keys);
+            self.release_key((job.queue, key.into()), number);
         }
         self.ids.remove((job.queue, job.id), number);
         self.events -= usize::from(job.topic().is_some());
@@ -681,6 +847,9 @@ impl Jobs {
             self.large.remove(&(job.blobs(number).count(), number));
         }
         self.retries.remove(number);
+        if job.phase.has_stay() {
+            self.stays.remove(number);
+        }
 
         if let Some(group) = &options.group {
             let was_last_dead = self.tombstones.on_removed(job.queue, group, job.phase, number);
@@ -700,6 +869,16 @@ impl Jobs {
         self.phases.retain(|(owner, _), _| *owner != queue);
         self.collisions.retain(|(owner, _)| *owner != queue);
         self.ready.forget_queue(queue);
+    }
+
+    /// Removes a key from the index, unless another job has taken it since this one failed.
+    fn release_key(&mut self, key: (QueueNumber, Box<str>), number: JobNumber) {
+        if let Entry::Occupied(holder) = self.keys.entry(key)
+            && *holder.get() == number
+        {
+            holder.remove();
+            shrink_if_sparse(&mut self.keys);
+        }
     }
 
     /// Moves a job within the indexes. `before` is `None` for a new job, and `after` for one that is removed.

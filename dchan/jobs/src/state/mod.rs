@@ -19,10 +19,13 @@ mod batch_tests;
 mod batches;
 mod checkpoint;
 mod details;
+pub(crate) mod earlier_formats;
 #[cfg(test)]
 mod format_2_tests;
 #[cfg(test)]
 mod format_3_tests;
+#[cfg(test)]
+mod format_4_tests;
 mod group_rates;
 mod history;
 mod id_index;
@@ -46,6 +49,7 @@ mod sessions;
 mod sharded_map;
 mod singletons;
 mod spared;
+mod stays;
 mod subscriptions;
 #[cfg(test)]
 mod tests;
@@ -71,7 +75,8 @@ use serde::{Deserialize, Serialize};
 
 use self::{
     checkpoint::Keep, group_rates::GroupRates, history::History, receipts::Receipts,
-    remembered_sweep::RememberedSweep, sessions::Sessions, spared::Spared, uploads::Uploads,
+    remembered_sweep::RememberedSweep, sessions::Sessions, spared::Spared, stays::Stay,
+    uploads::Uploads,
 };
 use crate::{
     entry::{BundleId, Entry, Format, JobNumber, Millis, Op, Outcome, Settings},
@@ -165,6 +170,11 @@ impl State {
         self.format
     }
 
+    /// Returns the time of the last entry.
+    pub(crate) fn now(&self) -> Millis {
+        self.now
+    }
+
     pub(crate) fn jobs(&self) -> &Jobs {
         &self.jobs
     }
@@ -189,15 +199,40 @@ impl State {
         self.room_within_bound(queue) == Some(0)
     }
 
-    /// Returns how many further jobs the bound of a queue allows, or `None` if it has no bound.
+    /// Returns how many further jobs the bound of a queue allows, or `None` if it has no bound. That is for the leader's
+    /// next entry, which has the latest format.
     pub(crate) fn room_within_bound(&self, queue: QueueNumber) -> Option<u64> {
+        self.room_in_format(queue, Format::LATEST)
+    }
+
+    /// Like [`is_at_bound`](Self::is_at_bound), for the entry that is being applied.
+    fn has_reached_bound(&self, queue: QueueNumber) -> bool {
+        self.room_in_format(queue, self.format) == Some(0)
+    }
+
+    fn room_in_format(&self, queue: QueueNumber, format: Format) -> Option<u64> {
         let bound = self.bound(queue)?;
 
         // A cancelled job stays in the tables until its worker has stopped it, but does not count against the bound.
         let cancelled_jobs = self.jobs.cancelled().iter().filter_map(|job| self.jobs.get(*job));
         let cancelled = cancelled_jobs.filter(|job| job.queue == queue).count();
-        let unfinished = self.jobs.total(queue).saturating_sub(cancelled);
-        Some(bound.saturating_sub(unfinished as u64))
+        let mut counted = self.jobs.total(queue).saturating_sub(cancelled);
+
+        // No worker removes failed jobs, so they would fill the bound for good.
+        if format >= Format::Four {
+            counted = counted.saturating_sub(self.jobs.count(queue, Phase::Failed));
+        }
+        Some(bound.saturating_sub(counted as u64))
+    }
+
+    /// Returns the job that holds a key in the entry that is being applied.
+    fn key_holder(&self, queue: QueueNumber, key: &str) -> Option<(JobNumber, &Job)> {
+        self.jobs.holder(queue, key, self.format)
+    }
+
+    /// Returns whether a job that is added as failed, or not, takes its key and counts towards the bound.
+    fn competes(&self, has_failed: bool) -> bool {
+        !has_failed || self.format < Format::Four
     }
 
     /// Returns the limits and the bound of a queue in words.
@@ -263,6 +298,22 @@ impl State {
         let default = Settings::default();
         let settings = self.queue(job.queue).map_or(&default, |queue| &queue.settings);
         settings.retry_policy(self.jobs.retries(number))
+    }
+
+    /// Returns whether a delayed job waits for a retry at the time `now`: after a failed attempt, or because no worker
+    /// could read it. Any other is scheduled or snoozed, or waits for its batch.
+    pub(crate) fn is_retrying(&self, number: JobNumber, job: &Job, now: Millis) -> bool {
+        if job.phase != Phase::Delayed || job.reason().is_none() || job.awaited_batch().is_some() {
+            return false;
+        }
+        if let Some(Stay::Delayed { is_retrying, .. }) = self.jobs.stay(number) {
+            return is_retrying;
+        }
+
+        let policy = self.retry_policy(number, job);
+        let attempts = self.jobs.attempts(number, job);
+        let due_in = Duration::from_millis(job.time.saturating_sub(now));
+        earlier_formats::is_retrying(&policy, attempts, Some(job.loans()), due_in)
     }
 
     /// Returns whether the present or next attempt of a job is its last.
@@ -353,7 +404,7 @@ impl State {
     /// Like [`end_of`](Self::end_of), but the same on all members, so that applying an entry may depend on it.
     fn agreed_end_of(&self, queue: QueueNumber, id: JobId, now: Millis) -> Option<End> {
         // A dead job is cancelled already, but gets its outcome only when it is swept.
-        if !self.jobs.dead_with(queue, id, None).is_empty() {
+        if self.jobs.dead_with_id(queue, id).is_some() {
             return Some(End::Cancelled);
         }
 

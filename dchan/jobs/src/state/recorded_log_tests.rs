@@ -6,6 +6,7 @@
 
 mod format_2;
 mod format_3;
+mod raised;
 
 use std::{collections::BTreeMap, time::Duration};
 

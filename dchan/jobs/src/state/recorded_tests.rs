@@ -90,8 +90,8 @@ fn entry() -> Entry {
         Op::Back(5, Return::Unbegun),
         Op::Back(6, Return::Missing),
         Op::Back(7, Return::Unreadable { delay: 36 }),
-        Op::Back(8, Return::Retry { delay: 37, reason: "busy".into() }),
-        Op::Back(9, Return::Fail { reason: "never".into() }),
+        Op::Back(8, Return::RetryWithoutCause { delay: 37, reason: "busy".into() }),
+        Op::Back(9, Return::FailWithoutCause { reason: "never".into() }),
         Op::Lend { job: 10, is_counted: true },
     ];
     Entry { format: Format::One, wall: 1_800_000_000, ops }
@@ -101,8 +101,8 @@ fn entry() -> Entry {
 fn recorded_entries_are_written_and_read() {
     assert_eq!(entry().encode(), ENTRY);
     assert_eq!(Entry::decode(ENTRY).unwrap(), entry());
-    let later = [&[4], &ENTRY[1..]].concat();
-    assert!(Entry::decode(&later).unwrap_err().to_string().contains("format 4"));
+    let later = [&[5], &ENTRY[1..]].concat();
+    assert!(Entry::decode(&later).unwrap_err().to_string().contains("format 5"));
 }
 
 #[test]

@@ -11,14 +11,14 @@ use dchan_core::{JobId, Namespace};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Batch, Job, Options, Phase, QueueNumber, ScheduleKey, apply::Applier, batch_rules,
-    batches::FollowUp, details::Details, topics,
+    Batch, Job, Options, Phase, QueueNumber, ScheduleKey, State, apply::Applier, batch_rules,
+    batches::FollowUp, details::Details, stays::Stay, topics,
 };
 use crate::{
     JobState,
     entry::{
-        JobNumber, LastTick, Millis, Outcome, RestorePosition, Role,
-        backup::{Record, SavedBatch, SavedJob, SavedQueue, SavedRole, SavedSchedule},
+        Background, Format, JobNumber, LastTick, Millis, Outcome, RestorePosition, Role,
+        backup::{JobRecord, Record, SavedBatch, SavedJob, SavedQueue, SavedRole, SavedSchedule},
     },
     options::retry::Retries,
 };
@@ -202,8 +202,11 @@ impl Filler<'_, '_> {
                 let part = self.keep(payload)?;
                 self.mark.parts.push(part);
             }
-            Record::Job(saved, _) => self.add_job(*saved, None, payload)?,
-            Record::JobWithRole(saved, _, role) => self.add_job(*saved, Some(*role), payload)?,
+            Record::Job(..) | Record::JobWithRole(..) | Record::JobWithSupplement(..) => {
+                if let Some(job) = record.into_job() {
+                    self.add_job(job, payload)?;
+                }
+            }
             Record::Batch(id, saved, pages) => {
                 self.add_batch(id, &saved);
                 if self.is_same_batch(id, &saved) {
@@ -266,19 +269,17 @@ impl Filler<'_, '_> {
         Ok(())
     }
 
-    fn add_job(
-        &mut self,
-        saved: SavedJob,
-        role: Option<SavedRole>,
-        payload: u32,
-    ) -> Result<(), Outcome> {
+    fn add_job(&mut self, record: JobRecord, payload: u32) -> Result<(), Outcome> {
+        let saved = *record.job;
+        let role = record.role.map(|role| *role);
         let SavedJob { id, unique, reason, remember, priority, group, .. } = saved;
         let queue = self.queue;
 
         self.applier.sweep_ahead(queue, id, unique.as_deref());
-        let jobs = &self.applier.state.jobs;
-        let is_taken = jobs.by_id(queue, id).is_some()
-            || unique.as_deref().is_some_and(|key| jobs.by_key(queue, key).is_some());
+        let state = &*self.applier.state;
+        let key = unique.as_deref().filter(|_| state.competes(saved.state == JobState::Failed));
+        let is_taken = state.jobs.by_id(queue, id).is_some()
+            || key.is_some_and(|key| state.key_holder(queue, key).is_some());
         if is_taken {
             return Err(Outcome::HasJobs);
         }
@@ -310,7 +311,8 @@ impl Filler<'_, '_> {
             _ => (Phase::Waiting, saved.time.min(self.wall)),
         };
         let parts = std::mem::take(&mut self.mark.parts);
-        let details = Details { unique, reason, parts: parts.into(), remember, role: None };
+        let flags = record.supplement.into();
+        let details = Details { unique, reason, parts: parts.into(), remember, role: None, flags };
         let mut job = Job {
             id: id.0.to_le_bytes(),
             queue,
@@ -330,13 +332,34 @@ impl Filler<'_, '_> {
         let expires = saved.expires.map_or(Options::NEVER, |time| self.raft_time(time));
         let is_started = saved.is_started && group.is_some() && phase != Phase::Failed;
         let options = Options { priority, group, expires, is_started, is_cancelled: false };
+        let stay = self.stay_of(&job, time, record.supplement.background);
         self.applier.insert(number, job, options);
+        if let Some(stay) = stay {
+            self.applier.state.jobs.set_stay(number, stay);
+        }
+
+        // The job may have been done since the backup. Its id must still be free at once if it is cancelled now.
+        if flags.has_chosen_id {
+            self.applier.state.remembered.remove((queue, id.0.to_le_bytes()));
+        }
 
         // A job counts up to 255 attempts by itself, and its retry options count the rest.
         let overflow = saved.attempts.saturating_sub(u8::MAX.into());
         let retries = Retries { overflow, ..saved.retries };
         self.applier.state.jobs.update_retries(number, |stored| *stored = retries);
         Ok(())
+    }
+
+    /// Returns the stay of a restored job, whose record has this `time` and this background.
+    fn stay_of(&self, job: &Job, time: Millis, background: Background) -> Option<Stay> {
+        let State { now, format, .. } = *self.applier.state;
+        if format < Format::Four {
+            return None;
+        }
+
+        // A failure can precede the start of the Raft group's clock.
+        let earlier = self.wall.saturating_sub(time).saturating_sub(now) / 1000;
+        Stay::of_arrival(job.phase, background, now, earlier.try_into().unwrap_or(u32::MAX))
     }
 
     /// Gives a job its role back, and enters it into its batch.
@@ -363,7 +386,7 @@ impl Filler<'_, '_> {
         // Any other member is new to the batch, unless it has outlived its own.
         if saved.role == Role::FollowUp(id) || batch.ended_at.is_none() {
             job.set_role(saved.role);
-            batch_rules::on_added(state, number, job);
+            batch_rules::on_added(state, number, job, None);
         }
     }
 

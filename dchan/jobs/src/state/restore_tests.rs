@@ -47,17 +47,22 @@ fn name(queue: &str) -> Namespace {
 impl Cluster {
     fn new() -> Self {
         let mut replica = Replica::at(1000);
-        replica.format = Format::Three;
+        replica.format = Format::LATEST;
         Self(replica)
     }
 
     fn push(&mut self, queue: &str, id: JobId, role: Role) {
-        let push = Step::PushWithRole {
+        self.push_with(queue, id, role, Supplement::default());
+    }
+
+    fn push_with(&mut self, queue: &str, id: JobId, role: Role, supplement: Supplement) {
+        let push = Step::PushWithSupplement {
             queue: name(queue),
             job: NewJob::new(id),
             options: PushOptions::default(),
             retries: None,
-            role: Box::new(role),
+            role: Some(Box::new(role)),
+            supplement,
             payload: 0,
             lend: false,
             held: None,
@@ -94,7 +99,7 @@ impl Cluster {
 
     fn fail(&mut self, queue: &str, id: JobId) {
         self.lend(queue, id);
-        self.take_back(queue, id, Return::Fail { reason: "no".into() });
+        self.take_back(queue, id, Return::Fail { reason: "no".into(), cause: JobCause::Failed });
     }
 
     fn retry(&mut self, queue: &str, id: JobId) {
@@ -559,4 +564,74 @@ fn a_restore_tells_of_a_follow_up_that_another_one_has_replaced() {
     cluster.push("letters", FOLLOW_UP, Role::FollowUp(BATCH));
     assert_eq!(cluster.try_restore(&backup, "mails"), Outcome::FollowUpsSkipped(1));
     assert_eq!(cluster.find("mails", FOLLOW_UP), None);
+}
+
+/// Returns a cluster with a member in each of "a" and "b", and a follow-up in "mails" that needs both.
+fn with_demanding_follow_up() -> Cluster {
+    let mut cluster = Cluster::new();
+    cluster.add_member("a", 1);
+    cluster.add_member("b", 2);
+
+    let supplement = Supplement { needs_complete_batch: true, ..Supplement::default() };
+    cluster.push_with("mails", FOLLOW_UP, Role::FollowUp(BATCH), supplement);
+    cluster
+}
+
+fn phase_of_follow_up(cluster: &Cluster) -> Phase {
+    let (_, phase) = cluster.find("mails", FOLLOW_UP).unwrap();
+    phase
+}
+
+#[test]
+fn a_follow_up_does_not_run_without_the_members_that_a_restore_has_left_out() {
+    let backup = with_demanding_follow_up().back_up(1);
+
+    let mut cluster = Cluster::new();
+    cluster.restore(&backup, "mails");
+    cluster.restore(&backup, "a");
+    cluster.complete("a", JobId(1));
+    assert_eq!(phase_of_follow_up(&cluster), Phase::Failed);
+
+    cluster.restart();
+    cluster.restore(&backup, "b");
+    assert_eq!(phase_of_follow_up(&cluster), Phase::Delayed);
+    cluster.complete("b", JobId(2));
+    assert_eq!(phase_of_follow_up(&cluster), Phase::Waiting);
+}
+
+#[test]
+fn a_follow_up_that_is_held_back_waits_for_a_restored_member_that_is_retried() {
+    let mut old = with_demanding_follow_up();
+    old.complete("a", JobId(1));
+    old.fail("b", JobId(2));
+    let backup = old.back_up(1);
+
+    for order in [["mails", "b"], ["b", "mails"]] {
+        let mut cluster = Cluster::new();
+        for queue in order {
+            cluster.restore(&backup, queue);
+        }
+        cluster.retry("mails", FOLLOW_UP);
+        assert_eq!(phase_of_follow_up(&cluster), Phase::Failed);
+
+        cluster.retry("b", JobId(2));
+        assert_eq!(phase_of_follow_up(&cluster), Phase::Delayed);
+        cluster.complete("b", JobId(2));
+        assert_eq!(
+            (phase_of_follow_up(&cluster), cluster.counts()),
+            (Phase::Waiting, [0, 2, 0, 0])
+        );
+    }
+}
+
+#[test]
+fn a_follow_up_that_was_held_back_and_is_not_restored_can_be_pushed_again() {
+    let mut old = with_demanding_follow_up();
+    old.complete("a", JobId(1));
+    old.fail("b", JobId(2));
+
+    let mut cluster = Cluster::new();
+    cluster.restore(&old.back_up(1), "b");
+    cluster.push("mails", FOLLOW_UP, Role::FollowUp(BATCH));
+    assert_eq!(phase_of_follow_up(&cluster), Phase::Waiting);
 }

@@ -89,6 +89,7 @@ impl Sessions {
                         | Outcome::PartsMissing
                         | Outcome::Restoring
                         | Outcome::TooLarge { .. }
+                        | Outcome::NeverDue
                 )
             })
     }

@@ -264,8 +264,8 @@ fn random_op(rng: &mut fastrand::Rng, sequence: u64, blobs: u64) -> Op {
         0 => return Op::Part { upload: rng.u64(..3), index: rng.u32(..2), payload: 0 },
         1 => return Op::Lend { job: number, is_counted: rng.bool() },
         2 | 3 => return Op::Done(number),
-        4 => return Op::Back(number, Return::Retry { delay, reason: reason() }),
-        5 => return Op::Back(number, Return::Fail { reason: reason() }),
+        4 => return Op::Back(number, Return::RetryWithoutCause { delay, reason: reason() }),
+        5 => return Op::Back(number, Return::FailWithoutCause { reason: reason() }),
         6 => {
             return Op::Back(
                 number,
@@ -364,7 +364,7 @@ fn a_bundle_is_the_last_of_its_session_only_if_the_next_entry_really_applies_it(
 
 #[test]
 fn a_leader_raises_an_older_state_with_any_entry() {
-    for format in [Format::One, Format::Two] {
+    for format in [Format::One, Format::Two, Format::Three] {
         let mut replica = Replica { format, ..Replica::default() };
         replica.apply(Vec::new());
         assert_eq!(replica.state.format(), format);

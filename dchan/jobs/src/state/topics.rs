@@ -7,7 +7,7 @@ use super::{
     apply::{Addition, Applier},
     usage,
 };
-use crate::entry::{Event, NewJob, Obstacle, Outcome, Role, Subscribers};
+use crate::entry::{Event, NewJob, Obstacle, Outcome, Role, Subscribers, Supplement};
 
 /// Counts the events of one topic.
 #[derive(Clone, Copy, Debug, Default)]
@@ -80,6 +80,7 @@ pub(super) fn publish(
     applier: &mut Applier<'_>,
     topic: Namespace,
     event: &Event,
+    supplement: Supplement,
     subscribers: &Subscribers,
     payload: u32,
 ) -> Outcome {
@@ -104,7 +105,8 @@ pub(super) fn publish(
     for &(queue, lend) in &taking {
         let job = NewJob::from(event);
         let role = Some(Role::Event(topic.clone()));
-        let addition = Addition { role, ..Addition::new(job, event.options.clone(), payload) };
+        let plain = Addition::new(job, event.options.clone(), payload);
+        let addition = Addition { role, supplement, ..plain };
 
         // Only a missing payload makes this fail, and that shows at the first queue.
         let Some(number) = applier.add_job(queue, addition) else {
@@ -164,7 +166,7 @@ fn intake(state: &State, queue: QueueNumber, id: JobId, has_room: bool) -> Intak
         }
         Some(_) => Intake::Known,
         None if state.is_remembered(queue, id) => Intake::Known,
-        None if state.is_at_bound(queue) => Intake::Blocked(Obstacle::Bound),
+        None if state.has_reached_bound(queue) => Intake::Blocked(Obstacle::Bound),
         None if !has_room => Intake::Blocked(Obstacle::Founders),
         None => Intake::Open,
     }

@@ -11,9 +11,12 @@ use std::{
 use dchan_core::JobId;
 
 use super::{Job, Options, Phase, QueueNumber, details::Details};
-use crate::entry::{
-    NewJob, Page, PushOptions, Recurring, Role,
-    backup::{Record, SavedJob},
+use crate::{
+    JobState,
+    entry::{
+        NewJob, Page, PushOptions, Recurring, Role, Supplement,
+        backup::{Record, SavedJob},
+    },
 };
 
 // Sizes in bytes, with the indexes and the usual slack of their trees and hash tables.
@@ -22,7 +25,7 @@ const DELAY: u64 = 30;
 const OPTIONS: u64 = 34;
 const EXPIRY: u64 = 30;
 const GROUP: u64 = 72;
-const DETAILS: u64 = 80;
+const DETAILS: u64 = 88;
 /// An entry of a hash table, of whose capacity from an eighth to more than half is unused.
 const TABLE_ENTRY: u64 = 72;
 const SCHEDULE: u64 = 512;
@@ -36,6 +39,7 @@ pub(super) const QUEUE_OF_BATCH: u64 = 80;
 /// The position of a member that is in its queue.
 const POSITION: u64 = 10;
 pub(super) const RETRIES: u64 = 56;
+pub(super) const STAY: u64 = 18;
 pub(super) const REMEMBERED_ID: u64 = 180;
 pub(super) const RECEIPT: u64 = 280;
 pub(super) const RECENT_GROUP: u64 = 150;
@@ -120,7 +124,7 @@ impl Sub for Usage {
 
 /// Returns the memory of a job, without that of its details, which it may share.
 pub(super) fn of_job(job: &Job, options: &Options) -> u64 {
-    let mut memory = of_id(job.will_be_remembered());
+    let mut memory = of_id(job.will_be_remembered() || job.flags().has_chosen_id);
     if job.phase == Phase::Delayed {
         memory += DELAY;
     }
@@ -185,9 +189,9 @@ fn of_bare_role(role: &Role) -> u64 {
 }
 
 /// Returns an upper bound for the memory that a push adds.
-pub(crate) fn of_push(job: &NewJob, options: &PushOptions) -> u64 {
+pub(crate) fn of_push(job: &NewJob, options: &PushOptions, has_chosen_id: bool) -> u64 {
     let reason = job.past.as_ref().and_then(|past| past.reason.as_deref());
-    of_id(job.remember > 0)
+    of_id(job.remember > 0 || has_chosen_id)
         + DELAY
         + of_options(options.group.as_deref(), options.expires_in.is_some())
         + job.unique.as_deref().map_or(0, |key| DETAILS + of_key(key))
@@ -219,11 +223,17 @@ impl RestoredMemory {
                 Record::Queue(_) | Record::Part(_) => 0,
                 Record::Schedule(schedule) => of_schedule(&schedule.name, &schedule.recurring),
                 Record::Remembered(..) => REMEMBERED_ID,
-                Record::Job(job, _) => self.of_job(job),
-                Record::JobWithRole(job, _, saved) => self.of_job(job) + self.of_role(&saved.role),
+                Record::Job(job, _) | Record::JobWithRole(job, ..) => {
+                    self.of_job(job, Supplement::default())
+                }
+                Record::JobWithSupplement(job, _, _, supplement) => self.of_job(job, *supplement),
                 Record::Subscription { pattern, .. } => of_subscription(pattern),
                 Record::Batch(id, _, pages) => self.of_batch(*id, pages),
             };
+
+            if let Some(saved) = record.role() {
+                self.total += self.of_role(&saved.role);
+            }
         }
     }
 
@@ -247,8 +257,11 @@ impl RestoredMemory {
         memory
     }
 
-    fn of_job(&mut self, job: &SavedJob) -> u64 {
-        let mut memory = of_id(job.remember > 0);
+    fn of_job(&mut self, job: &SavedJob, supplement: Supplement) -> u64 {
+        let mut memory = of_id(job.remember > 0 || supplement.has_chosen_id);
+        if job.state == JobState::Failed || supplement.background.is_retrying.is_some() {
+            memory += STAY;
+        }
         if job.group.is_some() || job.expires.is_some() {
             memory += of_options(job.group.as_deref(), job.expires.is_some());
         }
@@ -267,14 +280,10 @@ impl RestoredMemory {
     }
 }
 
-/// Returns the memory of a plain job. Its end is never refused, so a job whose id will be remembered counts from its
+/// Returns the memory of a plain job. Its end is never refused, so a job whose id may be remembered counts from its
 /// push on with at least the memory that the id takes then.
-fn of_id(will_be_remembered: bool) -> u64 {
-    if will_be_remembered {
-        JOB.max(REMEMBERED_ID)
-    } else {
-        JOB
-    }
+fn of_id(may_be_remembered: bool) -> u64 {
+    if may_be_remembered { JOB.max(REMEMBERED_ID) } else { JOB }
 }
 
 fn of_options(group: Option<&str>, expires: bool) -> u64 {

@@ -6,7 +6,7 @@ use cap::Cap;
 use dchan_core::{JobId, Namespace};
 use dchan_raft::internal::{Blobs, SeqMap, StateMachine};
 
-use super::State;
+use super::{State, usage};
 use crate::{entry::*, options::retry::Retries};
 
 #[global_allocator]
@@ -26,6 +26,8 @@ enum Kind {
     Grouped,
     OwnAttempts,
     Remembered,
+    ChosenIds,
+    Retrying,
     SameReason,
     OwnReasons,
     /// Two of three jobs are done, which leaves gaps in the tables.
@@ -77,6 +79,8 @@ fn the_count_is_close_to_that_of_the_allocator_for_each_kind_of_job() {
         Grouped,
         OwnAttempts,
         Remembered,
+        ChosenIds,
+        Retrying,
         SameReason,
         OwnReasons,
         Sparse,
@@ -109,13 +113,14 @@ fn counted_by_allocated(kind: Kind) -> f64 {
         let mut ops =
             vec![Op::Bundle(BundleId { session: 1, sequence: first + 1, seen: 0 }, steps)];
         ops.extend((first..first + 500).filter_map(|number| outcome(kind, number)));
-        let entry = Entry { format: Format::Three, wall: 0, ops }.encode();
+        let entry = Entry { format: Format::LATEST, wall: 0, ops }.encode();
         state.apply(&entry, Duration::from_millis(first), &mut blobs).unwrap();
     }
 
     let counted = state.total_usage().memory;
     if kind == Kind::SameReason {
-        assert!(counted < JOBS * 90, "jobs that fail for one reason take {counted} bytes");
+        let most = JOBS * (90 + usage::STAY);
+        assert!(counted < most, "jobs that fail for one reason take {counted} bytes");
     }
     counted as f64 / (HEAP.allocated() - before) as f64
 }
@@ -129,6 +134,7 @@ fn push(kind: Kind, number: u64) -> Step {
     let mut options = PushOptions::default();
     let mut retries = Retries::NONE;
     let mut role = None;
+    let mut supplement = Supplement::default();
     match kind {
         Kind::Delayed => job.delay = 1 << 30,
         Kind::Expiring => options.expires_in = Some(1 << 30),
@@ -137,6 +143,7 @@ fn push(kind: Kind, number: u64) -> Step {
         Kind::Grouped => options.group = Some(format!("customer {number:012}").into()),
         Kind::OwnAttempts => retries.attempts = Some(3),
         Kind::Remembered => job.remember = 1 << 30,
+        Kind::ChosenIds => supplement.has_chosen_id = true,
         Kind::OneBatch => role = Some(Role::Member(JobId(1))),
         Kind::OwnBatches | Kind::EmptyBatches => role = Some(Role::Member(job.id)),
         Kind::OwnTopics => {
@@ -146,39 +153,34 @@ fn push(kind: Kind, number: u64) -> Step {
             let pattern = format!("order.{number}").into();
             return Step::Subscribe { queue: queue(), pattern, may_miss: false };
         }
-        Kind::Plain | Kind::SameReason | Kind::OwnReasons | Kind::Sparse => {}
+        Kind::Plain | Kind::Retrying | Kind::SameReason | Kind::OwnReasons | Kind::Sparse => {}
     }
-    let lend = outcome(kind, number).is_some();
-    if let Some(role) = role.map(Box::new) {
-        return Step::PushWithRole {
-            queue: queue(),
-            job,
-            options,
-            retries: None,
-            role,
-            payload: 0,
-            lend,
-            held: None,
-        };
-    }
-    Step::PushWithRetries {
+
+    Step::PushWithSupplement {
         queue: queue(),
         job,
         options,
-        retries: Box::new(retries),
+        retries: Some(Box::new(retries)),
+        role: role.map(Box::new),
+        supplement,
         payload: 0,
-        lend,
+        lend: outcome(kind, number).is_some(),
         held: None,
     }
 }
 
 fn outcome(kind: Kind, number: u64) -> Option<Op> {
+    let cause = JobCause::Failed;
     let reason = match kind {
-        Kind::Remembered | Kind::EmptyBatches => return Some(Op::Done(number)),
+        Kind::Remembered | Kind::ChosenIds | Kind::EmptyBatches => return Some(Op::Done(number)),
+        Kind::Retrying => {
+            let retry = Return::Retry { delay: 1 << 30, reason: "busy".into(), cause };
+            return Some(Op::Back(number, retry));
+        }
         Kind::Sparse if !number.is_multiple_of(3) => return Some(Op::Done(number)),
         Kind::SameReason => "x".repeat(1000),
         Kind::OwnReasons => format!("{number:0300}"),
         _ => return None,
     };
-    Some(Op::Back(number, Return::Fail { reason: reason.into() }))
+    Some(Op::Back(number, Return::Fail { reason: reason.into(), cause }))
 }

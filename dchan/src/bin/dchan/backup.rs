@@ -8,6 +8,7 @@ use std::{
 
 use anyhow::anyhow;
 use dchan::{Backup, BackupError, BackupSummary, Node, QueueError, internal};
+use dchan_jobs::internal::copy_backup;
 use tempfile::TempPath;
 use tokio::task::spawn_blocking;
 
@@ -80,9 +81,11 @@ pub(crate) async fn restore(args: RestoreArgs, stop: Stop) -> Result<Exit, Failu
     };
 
     // A restore reads the backup twice, because it checks all of it first. A pipe can be read only once.
-    let copy = stop.interrupt(copy_if_pipe(given), "stopped: nothing is restored").await??;
-    let file = copy.as_deref().unwrap_or(given);
     let name = if is_stdio(given) { Path::new("stdin") } else { given };
+    let copy = stop
+        .interrupt(copy_if_pipe(given, name), "stopped: nothing is restored")
+        .await??;
+    let file = copy.as_deref().unwrap_or(given);
 
     if args.check {
         let checking = internal::check_backup(file.into(), args.queues);
@@ -113,8 +116,9 @@ async fn resume(node: &Node) -> Result<String, Failure> {
     }
 }
 
-/// Copies stdin or a named pipe to a temporary file. Returns `None` for any other path.
-async fn copy_if_pipe(given: &Path) -> Result<Option<TempPath>, Failure> {
+/// Copies the backup in stdin or a named pipe to a temporary file. Returns `None` for any other path. Errors call the input
+/// by this `name`.
+async fn copy_if_pipe(given: &Path, name: &Path) -> Result<Option<TempPath>, Failure> {
     #[cfg(unix)]
     let is_pipe = given
         .metadata()
@@ -131,21 +135,24 @@ async fn copy_if_pipe(given: &Path) -> Result<Option<TempPath>, Failure> {
     }
 
     let copy = temporary_file()?;
-    let mut to = File::create(&copy).map_err(|error| file_failure(error.into(), &copy))?;
+    let to = File::create(&copy).map_err(|error| file_failure(error.into(), &copy))?;
     let from = given.to_owned();
     let copying = copy_on_thread(move || {
         if is_pipe {
-            io::copy(&mut File::open(from)?, &mut to)
+            copy_backup(File::open(from)?, to)
         } else {
-            io::copy(&mut Blocking(io::stdin()), &mut to)
+            copy_backup(Blocking(io::stdin()), to)
         }
     });
-    copying.await.map_err(|error| {
-        let context = format!("cannot copy the backup to {}", copy.display());
-        Failure::new(Exit::Broken, anyhow!(error).context(context))
-    })?;
 
-    Ok(Some(copy))
+    match copying.await {
+        Ok(()) => Ok(Some(copy)),
+        Err(BackupError::File(error)) => {
+            let context = format!("cannot copy the backup to {}", copy.display());
+            Err(Failure::new(Exit::Broken, anyhow!(error).context(context)))
+        }
+        Err(error) => Err(file_failure(error, name)),
+    }
 }
 
 /// Creates a file that only its owner can read, and that is removed when the result is dropped.
@@ -157,11 +164,11 @@ fn temporary_file() -> Result<TempPath, Failure> {
     Ok(file.into_temp_path())
 }
 
-/// Runs a copy that blocks, and returns the number of bytes copied.
-async fn copy_on_thread(
-    copy: impl FnOnce() -> io::Result<u64> + Send + 'static,
-) -> io::Result<u64> {
-    spawn_blocking(copy).await?
+/// Runs a copy that blocks.
+async fn copy_on_thread<T: Send + 'static, E: From<io::Error> + Send + 'static>(
+    copy: impl FnOnce() -> Result<T, E> + Send + 'static,
+) -> Result<T, E> {
+    spawn_blocking(copy).await.map_err(io::Error::from)?
 }
 
 /// Joins the cluster for the time of `work`, and returns its text. `if_stopped` is the error if a signal interrupts it.

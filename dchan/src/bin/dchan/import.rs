@@ -34,6 +34,8 @@ const REVIVAL_LABELS: [&str; 3] = ["dchan.revived.1", "dchan.revived.2", "dchan.
 /// Imports the lines of an export, and counts what becomes of their jobs.
 pub(crate) struct Importer {
     destination: Destination,
+    /// The attempts of the jobs that have no number of their own.
+    attempts: Option<u32>,
     revives: bool,
     /// With `--revive`: cancelled once the job that was read last has its place among the pushes.
     last_placed: Option<CancellationToken>,
@@ -65,7 +67,13 @@ impl Importer {
             queue: args.queue.clone(),
             remember: args.remember.unwrap_or(REMEMBER_IMPORTED),
         };
-        Self { destination, revives: args.revive, last_placed: None, counts: BTreeMap::new() }
+        Self {
+            destination,
+            attempts: args.attempts,
+            revives: args.revive,
+            last_placed: None,
+            counts: BTreeMap::new(),
+        }
     }
 }
 
@@ -76,7 +84,10 @@ impl PushTarget for Importer {
     type Outcome = Imported;
 
     fn push(&mut self, message: Bytes, _: Option<JobId>) -> Result<Pushing<Imported>, String> {
-        let job = job_line::read(&message).map_err(|why| format!("is no exported job: {why}"))?;
+        let mut job =
+            job_line::read(&message).map_err(|why| format!("is no exported job: {why}"))?;
+        job.retries.attempts = job.retries.attempts.or(self.attempts);
+
         let destination = self.destination.clone();
         if !self.revives {
             return Ok(async move { destination.add(job).await }.boxed());

@@ -12,7 +12,8 @@ use dchan::{
     core::StoredMessage,
     internal::{ExportedJob, job_id},
 };
-use dchan_jobs::internal::{MAX_TEXT_LEN, Retries, check_topic};
+use dchan_jobs::internal::{Background, JobCause, MAX_TEXT_LEN, Retries, check_topic};
+use dchan_report::internal::BOM;
 use serde::{Deserialize, Serialize, de::IgnoredAny};
 
 use crate::{
@@ -40,7 +41,7 @@ struct JobLine {
     /// The rest of the delay, in milliseconds.
     due_in_ms: u64,
     unique: Option<String>,
-    /// This and the next five fields are left out where they have their defaults.
+    /// This and the next nine fields are left out where they have their defaults.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     priority: Option<PriorityArg>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -54,6 +55,18 @@ struct JobLine {
     retry_after_ms: Option<(u64, u64)>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     topic: Option<String>,
+    /// The kind of the reason. Without it, the reason is read as one that a release up to 0.8 has stored.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    cause: Option<JobCause>,
+    /// Its last two attempts have lost their workers.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    lost_again: bool,
+    /// Whether a delayed job waits for a retry, and has not been snoozed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    retrying: Option<bool>,
+    /// When the job has failed for good, in RFC 3339.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    failed_at: Option<String>,
     /// The time of the push, in RFC 3339.
     pushed_at: String,
     headers: BTreeMap<String, String>,
@@ -84,6 +97,9 @@ pub(crate) fn write(job: ExportedJob, to: &mut Vec<u8>) -> serde_json::Result<()
         .backoff
         .map(|(first, longest)| (to_millis(first), to_millis(longest)));
 
+    let Background { cause, was_lost_again, is_retrying, failed_at } = job.background;
+    let failed_at = failed_at.map(|seconds| UNIX_EPOCH + Duration::from_secs(seconds.into()));
+
     let line = JobLine {
         id: job.id.to_string(),
         state: job.state,
@@ -97,7 +113,11 @@ pub(crate) fn write(job: ExportedJob, to: &mut Vec<u8>) -> serde_json::Result<()
         max_attempts: job.retries.attempts,
         retry_after_ms,
         topic: job.topic,
-        pushed_at: humantime::format_rfc3339_seconds(pushed_at).to_string(),
+        cause,
+        lost_again: was_lost_again,
+        retrying: is_retrying,
+        failed_at: failed_at.map(format_time),
+        pushed_at: format_time(pushed_at),
         headers: job.headers.iter().map(|(key, value)| (key.into(), value.into())).collect(),
         schema: BASE64_STANDARD.encode(job.message.schema),
         value: BASE64_STANDARD.encode(job.message.value),
@@ -118,9 +138,9 @@ pub(crate) fn read(text: &[u8]) -> Result<ExportedJob, String> {
     let line: JobLine = serde_json::from_slice(text).map_err(|error| without_position(&error))?;
 
     let id = job_id(&line.id).map_err(|why| format!("`id`: {why}"))?;
-    let pushed_at = parse_time(&line.pushed_at).ok_or(
-        "`pushed_at`: expected a time in RFC 3339 from 1970 to 2105, such as 2026-01-31T12:00:00Z",
-    )?;
+    let pushed_at = parse_time("pushed_at", &line.pushed_at)?;
+    let pushed_at = UNIX_EPOCH + Duration::from_secs(pushed_at.into());
+    let background = background_of(&line)?;
 
     let backoff = line
         .retry_after_ms
@@ -170,9 +190,43 @@ pub(crate) fn read(text: &[u8]) -> Result<ExportedJob, String> {
         batch: None,
         after_batch: None,
         retries,
+        background,
         headers,
         message,
     })
+}
+
+/// Returns how the job of a line has got into its state. What does not apply to it is left out, so that an operator who
+/// changes the state or the reason in a line need not know of these fields.
+fn background_of(line: &JobLine) -> Result<Background, String> {
+    let failed_at = line
+        .failed_at
+        .as_deref()
+        .map(|time| parse_time("failed_at", time))
+        .transpose()?;
+    let cause = line.cause.filter(|_| line.reason.is_some());
+
+    Ok(Background {
+        cause,
+        was_lost_again: line.lost_again && cause.is_some_and(JobCause::is_loss),
+        is_retrying: line.retrying.filter(|_| line.state == JobState::Delayed),
+        failed_at: failed_at.filter(|_| line.state == JobState::Failed),
+    })
+}
+
+/// Returns whether a text is a line of an export, of any release and whether or not it could be imported.
+pub(crate) fn is_exported_job(text: &[u8]) -> bool {
+    // This spares nearly all other texts from being parsed.
+    let text = text.strip_prefix(BOM).unwrap_or(text).trim_ascii_start();
+    if !text.starts_with(b"{") || memchr::memmem::find(text, b"\"due_in_ms\"").is_none() {
+        return false;
+    }
+
+    let Ok(fields) = serde_json::from_slice::<BTreeMap<String, IgnoredAny>>(text) else {
+        return false;
+    };
+    let telling = ["id", "state", "due_in_ms", "pushed_at", "schema", "value"];
+    telling.into_iter().all(|name| fields.contains_key(name))
 }
 
 /// Converts a duration to milliseconds, rounded up.
@@ -180,11 +234,18 @@ fn to_millis(time: Duration) -> u64 {
     time.as_nanos().div_ceil(1_000_000).try_into().unwrap_or(u64::MAX)
 }
 
-/// Parses a time in RFC 3339. Returns `None` also if it is before 1970 or after [`MAX_PUSHED_AT`].
-fn parse_time(text: &str) -> Option<SystemTime> {
-    let time = text.parse::<jiff::Timestamp>().ok()?;
-    let seconds = u32::try_from(time.as_second()).ok()?;
-    Some(UNIX_EPOCH + Duration::from_secs(seconds.into()))
+fn format_time(time: SystemTime) -> String {
+    humantime::format_rfc3339_seconds(time).to_string()
+}
+
+/// Parses a time in RFC 3339, and returns it in seconds since 1970.
+fn parse_time(field: &str, text: &str) -> Result<u32, String> {
+    let time = text.parse::<jiff::Timestamp>().ok();
+    time.and_then(|time| time.as_second().try_into().ok()).ok_or_else(|| {
+        format!(
+            "`{field}`: expected a time in RFC 3339 from 1970 to 2105, such as 2026-01-31T12:00:00Z"
+        )
+    })
 }
 
 fn decode(field: &str, text: &str) -> Result<Bytes, String> {

@@ -176,7 +176,7 @@ async fn no_damaged_file_restores_anything() {
         refusal(&flipped).await;
     }
     refusal(&RECORDED.repeat(2)).await;
-    assert!(refusal(b"dchan backup\n\x03\0\0\0").await.contains("version 3"));
+    assert!(refusal(b"dchan backup\n\x04\0\0\0").await.contains("version 4"));
     assert_eq!(crate::internal::has_replicated_queues(&node).await, Ok(false));
 }
 

@@ -14,12 +14,18 @@ async fn counts(node: &Node) -> [u64; 4] {
     [counts.total, counts.done, counts.failed, counts.removed]
 }
 
-/// Pushes four members to "q" and the follow-up to "mails", in a way that can be repeated.
+/// Pushes four members to "q", and to "mails" a follow-up that runs whatever becomes of them. This can be repeated.
 async fn import(node: &Node) -> PushOutcome {
     let rows = node.jobs::<u32>("q").attempts(1).await.unwrap();
     let ids = rows.push_all(0..4).ids(BATCH).remember(HOUR).batch(BATCH).await.unwrap();
     assert_eq!(ids[3], BATCH.child("3"));
-    mails(node).await.push(99).after_batch(BATCH).await.unwrap()
+    mails(node)
+        .await
+        .push(99)
+        .after_batch(BATCH)
+        .even_if_incomplete()
+        .await
+        .unwrap()
 }
 
 async fn mails(node: &Node) -> ReplicatedQueue<u32> {
@@ -70,7 +76,7 @@ async fn an_import_that_is_repeated_has_one_follow_up_after_its_last_member() {
 async fn a_follow_up_passes_a_full_queue_and_can_be_replaced_before_the_end() {
     let (cluster, queue) = start().await;
     let node = cluster.node(CLIENT);
-    let close = || queue.push(9).after_batch(BATCH);
+    let close = || queue.push(9).after_batch(BATCH).even_if_incomplete();
     for push in [
         close().id(JobId(1)),
         close().unique("k"),
@@ -181,7 +187,7 @@ async fn a_restore_into_the_same_cluster_takes_the_counts_and_the_follow_up_back
 
     // This deletion ends the batch, and the leader lends the follow-up ahead.
     let mails = mails(&node).await;
-    let follow_up = mails.push(99).after_batch(BATCH).await.unwrap().id();
+    let follow_up = mails.push(99).after_batch(BATCH).even_if_incomplete().await.unwrap().id();
     client.delete(rows.name()).await.unwrap();
     node.restore(&file).await.unwrap();
     assert_eq!(counts(&node).await, [4, 1, 0, 0]);

@@ -13,15 +13,16 @@ use super::{BackupError, file::Reader};
 use crate::{
     JobState, QueueJob,
     entry::{
-        Millis, Role, Settings,
-        backup::{Record, SavedJob, SavedRole, Section},
+        Background, Millis, Role, Settings,
+        backup::{JobRecord, Record, SavedJob, SavedRole, Section},
         millis,
     },
     info::{
         exported::ExportedJob,
         file_filter::{FileFilter, FiledJob},
-        selection::{Selection, is_retry},
+        selection::Selection,
     },
+    state::earlier_formats,
 };
 
 /// A queue of a backup, while its records are read.
@@ -83,9 +84,7 @@ pub fn export_backup(
 impl SavedJobs {
     /// Returns a job if this record completes one that is selected.
     fn read(&mut self, record: Record) -> Option<(JobId, io::Result<ExportedJob>)> {
-        let (saved, rest, role) = match record {
-            Record::Job(saved, rest) => (saved, rest, None),
-            Record::JobWithRole(saved, rest, role) => (saved, rest, Some(*role)),
+        let JobRecord { job: saved, content: rest, role, supplement } = match record {
             Record::Queue(queue) => {
                 self.settings = queue.settings;
                 return None;
@@ -94,24 +93,31 @@ impl SavedJobs {
                 self.parts.extend_from_slice(&part);
                 return None;
             }
-            _ => return None,
+            other => other.into_job()?,
         };
 
         let mut content = std::mem::take(&mut self.parts);
         content.extend_from_slice(&rest);
 
         let id = saved.id;
-        let selected = self.filter.export(self.describe(*saved, role), || Ok(content.into()));
+        let filed = self.describe(*saved, role.map(|role| *role), supplement.background);
+        let selected = self.filter.export(filed, || Ok(content.into()));
         Some((id, selected.transpose()?))
     }
 
-    fn describe(&self, saved: SavedJob, role: Option<SavedRole>) -> FiledJob {
+    fn describe(
+        &self,
+        saved: SavedJob,
+        role: Option<SavedRole>,
+        background: Background,
+    ) -> FiledJob {
         let left_until = |time: Millis| Duration::from_millis(time.saturating_sub(self.now));
         let is_delayed = saved.state == JobState::Delayed;
 
         let pushed_at = UNIX_EPOCH + Duration::from_secs(saved.pushed_at.into());
         let mut job = QueueJob {
             attempts: saved.attempts,
+            cause: background.cause.or(saved.reason.as_deref().map(earlier_formats::cause_of)),
             reason: saved.reason.map(Into::into),
             unique: saved.unique.map(Into::into),
             priority: saved.priority,
@@ -136,11 +142,16 @@ impl SavedJobs {
             }
         }
 
-        // A backup does not count loans, so only the length of a delay tells a retry from a snooze.
-        let delay = Duration::from_millis(saved.time.saturating_sub(self.taken_at));
-        let policy = self.settings.retry_policy(&saved.retries);
+        // A backup does not count loans, so without a background only the length of a delay tells a retry from a snooze.
+        let is_retrying = background.is_retrying.unwrap_or_else(|| {
+            let delay = Duration::from_millis(saved.time.saturating_sub(self.taken_at));
+            let policy = self.settings.retry_policy(&saved.retries);
+            job.reason.is_some()
+                && earlier_formats::is_retrying(&policy, saved.attempts, None, delay)
+        });
         FiledJob {
-            is_retrying: job.reason.is_some() && is_retry(&policy, saved.attempts, None, delay),
+            is_retrying,
+            background,
             failed_for: Duration::from_millis(self.now.saturating_sub(saved.time)),
             retries: saved.retries,
             job,

@@ -19,8 +19,9 @@ use super::BackupError;
 use crate::entry::backup::{Additions, Head, Section, encode};
 
 const MAGIC: &[u8] = b"dchan backup\n";
-/// The version that is written. Version 1 lacks the frame with the [`Additions`].
-const VERSION: u32 = 2;
+/// The version that is written. Version 2 lacks the records of jobs with a supplement, and version 1 also the frame with the
+/// [`Additions`].
+const VERSION: u32 = 3;
 /// How a file of gzip begins (RFC 1952). The manual suggests compressing a backup with it.
 const GZIP_MAGIC: &[u8] = b"\x1f\x8b";
 
@@ -104,9 +105,11 @@ impl Writer {
 }
 
 /// Reads a backup from its start to its end, and verifies each frame.
-pub(super) struct Reader {
-    file: File,
+pub(super) struct Reader<R = File> {
+    source: R,
     checksum: Hasher,
+    /// The number of bytes so far.
+    position: u64,
 }
 
 impl Reader {
@@ -114,16 +117,26 @@ impl Reader {
         if !fs::metadata(path)?.is_file() {
             return Err(no_regular_file());
         }
-        Ok(Self { file: File::open(path)?, checksum: Hasher::new() })
+        Ok(Self::new(File::open(path)?))
     }
 
-    /// Goes to the start of the file, and reads all that precedes the records.
-    pub(super) fn read_head(&mut self) -> Result<(Head, Additions), BackupError> {
-        self.file.rewind()?;
-        self.checksum.reset();
+    /// Goes back to the start of the file.
+    pub(super) fn rewind(mut self) -> io::Result<Self> {
+        self.source.rewind()?;
+        Ok(Self::new(self.source))
+    }
+}
 
+impl<R: Read> Reader<R> {
+    fn new(source: R) -> Self {
+        Self { source, checksum: Hasher::new(), position: 0 }
+    }
+
+    /// Reads all that precedes the records.
+    pub(super) fn read_head(&mut self) -> Result<(Head, Additions), BackupError> {
         let mut magic = Vec::new();
-        (&self.file).take(MAGIC.len() as u64).read_to_end(&mut magic)?;
+        self.source.by_ref().take(MAGIC.len() as u64).read_to_end(&mut magic)?;
+        self.position += magic.len() as u64;
         if magic.starts_with(GZIP_MAGIC) {
             return Err(BackupError::Invalid(
                 "the file is compressed: unpack it with `gunzip` first".into(),
@@ -138,13 +151,13 @@ impl Reader {
         let version = self.read_u32()?;
         match version {
             1 => Ok((self.read_frame()?, Additions::default())),
-            2 => {
+            2 | 3 => {
                 let head = self.read_frame()?;
                 let additions = self.read_frame()?;
                 Ok((head, additions))
             }
             _ => Err(BackupError::Invalid(format!(
-                "the backup has version {version}: expected 1 or 2. Upgrade dchan"
+                "the backup has version {version}: expected 1 to 3. Upgrade dchan"
             ))),
         }
     }
@@ -157,14 +170,14 @@ impl Reader {
         }
 
         // The empty frame must be the last thing in the file.
-        match self.file.read(&mut [0])? {
+        match self.source.read(&mut [0])? {
             0 => Ok(None),
             _ => Err(BackupError::Invalid("the file goes on after the end of the backup".into())),
         }
     }
 
     fn read_frame<T: DeserializeOwned>(&mut self) -> Result<T, BackupError> {
-        let at = self.file.stream_position()?;
+        let at = self.position;
         let damaged = || BackupError::Invalid(format!("the backup is damaged after byte {at}"));
 
         // No checksum has covered the length yet, so it must not cause a huge allocation.
@@ -191,12 +204,39 @@ impl Reader {
     }
 
     fn read_exact(&mut self, bytes: &mut [u8]) -> Result<(), BackupError> {
-        self.file.read_exact(bytes).map_err(|error| match error.kind() {
+        self.position += bytes.len() as u64;
+        self.source.read_exact(bytes).map_err(|error| match error.kind() {
             io::ErrorKind::UnexpectedEof => {
                 BackupError::Invalid("the backup is cut off or damaged".into())
             }
             _ => error.into(),
         })
+    }
+}
+
+/// Copies a backup from a pipe, and verifies it on the way. Blocks.
+///
+/// # Errors
+///
+/// Fails as soon as the input turns out to be no backup or a damaged one, without reading the rest.
+pub fn copy_backup(from: impl Read, to: impl Write) -> Result<(), BackupError> {
+    let mut reader = Reader::new(Tee { from, to });
+    reader.read_head()?;
+    while reader.read_sections()?.is_some() {}
+    Ok(())
+}
+
+/// Writes all that is read through it.
+struct Tee<R, W> {
+    from: R,
+    to: W,
+}
+
+impl<R: Read, W: Write> Read for Tee<R, W> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let len = self.from.read(buffer)?;
+        self.to.write_all(&buffer[..len])?;
+        Ok(len)
     }
 }
 

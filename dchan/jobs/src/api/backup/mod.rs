@@ -21,6 +21,7 @@ use dchan_core::{JobId, Namespace, Node};
 
 pub use self::{
     export::export_backup,
+    file::copy_backup,
     restore::{check_backup, resume_restored},
 };
 use crate::{
@@ -162,7 +163,9 @@ impl Counter {
             match record {
                 Record::Queue(_) => summary.queues += 1,
                 Record::Schedule(_) => summary.schedules += 1,
-                Record::Job(..) | Record::JobWithRole(..) => summary.jobs += 1,
+                Record::Job(..) | Record::JobWithRole(..) | Record::JobWithSupplement(..) => {
+                    summary.jobs += 1
+                }
                 Record::Remembered(..) => summary.remembered += 1,
                 Record::Subscription { .. } => summary.subscriptions += 1,
                 Record::Batch(id, ..) => {

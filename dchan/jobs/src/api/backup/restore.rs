@@ -205,6 +205,7 @@ fn check_file(mut reader: Reader, only: &[Namespace]) -> Result<CheckedFile, Bac
     }
 
     // Goes back to the first record, for the restore.
+    let mut reader = reader.rewind()?;
     reader.read_head()?;
     Ok(CheckedFile {
         reader,
