@@ -44,6 +44,10 @@ use crate::{
 /// A node that restarts with an existing [`data_dir`](Self::data_dir) rejoins its previous cluster, regardless of these
 /// settings. Each start logs its role and the reason, at the level `info` and with the target `dchan::role`.
 ///
+/// A founder that has run alone with its data directory may be started with a longer list. It then waits until a second
+/// founder has joined with a data directory, and gives each of them a vote. If the list names only the founders of another
+/// cluster, its start fails.
+///
 /// Each founder needs a host name or an IP address of its own. A new one fails with [`StartError::SharedName`] if its name
 /// also leads to another founder.
 #[derive(Debug)]
@@ -585,7 +589,7 @@ impl Builder {
         let status = self.start_status.clone().unwrap_or_default();
         let membership = RaftMembership::new(dir, config)?.report_start(status);
 
-        // A founder whose directory has a cluster always starts.
+        // The name matters only to a founder that has yet to found its cluster.
         if let Some(name) = own_name
             && !has_cluster(&membership)
         {

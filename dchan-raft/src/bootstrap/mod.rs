@@ -12,6 +12,7 @@ mod decide;
 mod identity;
 mod probe;
 mod role;
+mod sole_voter;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -31,6 +32,7 @@ pub(crate) use identity::ensure_single_instance;
 pub(crate) use probe::wait_for_refusal;
 use probe::{MAX_PAUSE, note_source, probe_founders};
 pub(crate) use role::runs_raft;
+pub(crate) use sole_voter::check_sole_voter;
 
 /// How long a node waits for the cluster before it logs a warning. Founders rarely start at the same moment.
 const SLOW_START_WARNING_DELAY: Duration = Duration::from_secs(3);

@@ -16,4 +16,5 @@ mod recovery;
 mod second_cluster;
 mod seeds;
 mod start_status;
+mod trial;
 mod watching;

@@ -450,3 +450,21 @@ async fn only_the_source_can_change_the_view_of_a_watcher() {
         .expect("a response");
     assert_eq!(node.view(), before);
 }
+
+#[tokio::test(start_paused = true)]
+async fn time_without_an_answer_does_not_show_that_a_watcher_is_ahead() {
+    let cluster = Cluster::new(config(1));
+    let _founder = cluster.start(1).await;
+    let node = cluster.start(2).await;
+
+    // This ends the renewals, so that only the test reports answers.
+    let shared = node.raft.shared().unwrap();
+    shared.tasks.leaving.cancel();
+
+    shared.set_ahead(true);
+    sleep(shared.config.times.removal_after).await;
+    assert_eq!(shared.ahead_fault(), None);
+
+    shared.set_ahead(true);
+    assert!(shared.ahead_fault().is_some());
+}

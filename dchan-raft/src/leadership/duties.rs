@@ -7,6 +7,7 @@ use tokio::time::Instant;
 
 use super::{
     QuorumLossReporter,
+    listed_founders::add_listed_founder,
     quorum::{has_quorum, time_since_quorum_ack},
     removal::remove_silent_nodes,
     vote_transfer::move_vote,
@@ -18,9 +19,9 @@ const ROUNDS_PER_LEASE: u32 = 10;
 const MIN_INTERVAL: Duration = Duration::from_millis(10);
 const MAX_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Runs on every node, but acts only on the leader. With a quorum, it removes nodes whose leases have expired, and
-/// moves the votes of founders that have lost their data directories. Without a quorum, it restarts all leases, and
-/// eventually logs the quorum loss.
+/// Runs on every node, but acts only on the leader. With a quorum, it removes nodes whose leases have expired, moves
+/// the votes of founders that have lost their data directories, and gives listed founders their first votes. Without a
+/// quorum, it restarts all leases, and eventually logs the quorum loss.
 pub(crate) async fn run(shared: Arc<Shared>) {
     let lease_duration = shared.config.times.removal_after;
     let interval = (lease_duration / ROUNDS_PER_LEASE).clamp(MIN_INTERVAL, MAX_INTERVAL);
@@ -51,5 +52,6 @@ pub(crate) async fn run(shared: Arc<Shared>) {
 
         remove_silent_nodes(&shared, raft, &metrics).await;
         move_vote(&shared, raft, &metrics).await;
+        add_listed_founder(&shared, raft, &metrics).await;
     }
 }

@@ -1,8 +1,9 @@
-//! The leader's duties: handling requests for the leader, removing nodes whose leases have expired, and moving the vote
-//! of a founder that has lost its data directory.
+//! The leader's duties: handling requests for the leader, removing nodes whose leases have expired, moving the vote of
+//! a founder that has lost its data directory, and giving votes to listed founders that have never had one.
 
 mod authorize;
 mod duties;
+mod listed_founders;
 mod members;
 mod quorum;
 mod quorum_loss;

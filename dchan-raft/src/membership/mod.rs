@@ -283,6 +283,7 @@ impl Membership for RaftMembership {
             return Err(shared.error_for_fault(fault));
         }
 
+        bootstrap::check_sole_voter(&shared).await?;
         bootstrap::warn_if_fewer_voters(&shared);
         shared.start_status.set(StartStatus::Started);
         Ok(())

@@ -21,7 +21,6 @@ use futures::future::join_all;
 use tokio::time::{sleep, timeout};
 
 use crate::{
-    StartStatus,
     leader_client::{call_leader, propose, renew_through_founder},
     leadership::QuorumLossReporter,
     network::{CallError, LeaseStatus, ProcessInstance, Request, Response},
@@ -88,9 +87,7 @@ async fn keep_registered(shared: &Shared) {
             // Any action means that a leader with a quorum has responded, even if this node cannot carry it out.
             Ok(_) => {
                 quorum_loss.reset();
-                // This takes back a `NoQuorum` that the reporter may have published. Once the node has started, it has
-                // no effect.
-                shared.start_status.set(StartStatus::Registering);
+                shared.start_status.on_leader_answer();
             }
             Err(error) => {
                 tracing::debug!(%error, "the lease is not renewed");

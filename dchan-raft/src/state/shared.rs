@@ -244,20 +244,22 @@ impl Shared {
     }
 
     /// Notes whether this node's view is *ahead*: the leader has answered with an older view than this node had before
-    /// it asked. Repeated calls with `true` keep the time of the first.
+    /// it asked.
     pub(crate) fn set_ahead(&self, is_ahead: bool) {
-        let mut since = self.state.watching.ahead_since.lock();
-        if !is_ahead {
-            *since = None;
-        } else if since.is_none() {
-            *since = Some(Instant::now());
+        let now = Instant::now();
+        let mut answers = self.state.watching.older_answers.lock();
+        if is_ahead {
+            answers.get_or_insert(now..now).end = now;
+        } else {
+            *answers = None;
         }
     }
 
-    /// Describes a view that has been ahead of the leader's for the duration of a lease.
+    /// Describes a view that the leader's answers have shown to be ahead for the duration of a lease. The time since
+    /// the last answer does not count, because the leader may have caught up meanwhile.
     pub(crate) fn ahead_fault(&self) -> Option<String> {
-        let since = (*self.state.watching.ahead_since.lock())?;
-        if since.elapsed() < self.config.times.removal_after {
+        let answers = self.state.watching.older_answers.lock().clone()?;
+        if answers.end - answers.start < self.config.times.removal_after {
             return None;
         }
 
@@ -432,6 +434,18 @@ impl Shared {
         let voter_count = self.voters().len();
         let has_fewer_voters = voter_count > 0 && voter_count < self.config.founders.len();
         self.is_founder() && has_fewer_voters && !self.votes()
+    }
+
+    /// Returns the other addresses in this node's list of founders that have never had a vote. Empty if the cluster
+    /// keeps no record of that.
+    pub(crate) fn never_voted(&self) -> Vec<Addr> {
+        let Some(PastVoters::Known(mut have_voted)) = self.past_voters() else {
+            return Vec::new();
+        };
+        have_voted.extend(self.voter_addrs());
+
+        let others = self.config.founders.iter().filter(|addr| **addr != self.me.addr);
+        others.filter(|addr| !have_voted.contains(addr)).cloned().collect()
     }
 
     /// Returns the other nodes that may know the leader: the [known founders](Self::known_founders), and then a leader

@@ -1,8 +1,11 @@
 //! What a watcher knows beside its view. Its *source* is the node that pushes the changes of the view to it.
 
-use std::sync::{
-    OnceLock,
-    atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+use std::{
+    ops::Range,
+    sync::{
+        OnceLock,
+        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+    },
 };
 
 use dchan_core::{Addr, NodeId, Version};
@@ -29,8 +32,8 @@ pub(crate) struct Watching {
     /// this node's view, so no pushed change is applied and each fetch asks for the whole view, until one has replaced
     /// the view of this node.
     pub(crate) needs_whole_view: AtomicBool,
-    /// Since when the leader's view has been older than this node's.
-    pub(crate) ahead_since: Mutex<Option<Instant>>,
+    /// The times of the first and the latest answer in a row in which the leader's view was older than this node's.
+    pub(crate) older_answers: Mutex<Option<Range<Instant>>>,
     /// Notified when the source has pushed changes that leave a gap after this node's view, or may not fit it.
     pub(crate) missed_changes: Notify,
     /// Notified when this node must run Raft, because it is becoming a voter.

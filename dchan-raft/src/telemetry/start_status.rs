@@ -35,6 +35,9 @@ pub enum StartStatus {
     Registering,
     /// The node knows its cluster, but has not reached a leader with a quorum for at least five seconds.
     NoQuorum(QuorumLoss),
+    /// The data directory has a cluster in which only this node votes, as after a trial. The founders given here have
+    /// never had a vote in it. Each gets one when it starts with a data directory, and this node waits for the first.
+    AwaitingSecondVote(Vec<Addr>),
     /// The node is a member of the cluster. The status does not change again.
     Started,
 }
@@ -112,6 +115,13 @@ impl fmt::Display for StartStatus {
             Self::SettingsConflict { founder, reason } => write!(f, "{founder}: {reason}"),
             Self::Registering => f.write_str("no leader has registered this node yet"),
             Self::NoQuorum(loss) => loss.fmt(f),
+            Self::AwaitingSecondVote(founders) => write!(
+                f,
+                "the data directory has a cluster whose only founder is this node, so it waits until another founder \
+                 has a vote. Start {} with the same list and with empty data directories. To go on alone, list only \
+                 this node (`founders`, `--peers`)",
+                join_addrs(founders)
+            ),
             Self::Started => f.write_str("the node has started"),
         }
     }
@@ -207,6 +217,14 @@ impl StartReporter {
             *current = status;
             true
         });
+    }
+
+    /// Takes back a [`StartStatus::NoQuorum`], because a leader has answered.
+    pub(crate) fn on_leader_answer(&self) {
+        let lacked_quorum = matches!(*self.0.borrow(), StartStatus::NoQuorum(_));
+        if lacked_quorum {
+            self.set(StartStatus::Registering);
+        }
     }
 }
 

@@ -9,7 +9,10 @@ use std::{
 
 use dchan::core::internal::environment::wall_clock;
 
-use crate::cli::process::{Cluster, Process, until};
+use crate::cli::{
+    process::{Cluster, Process, until},
+    replicated::ok,
+};
 
 /// Runs `dchan founders` with these arguments, through the node at `peer`. Returns its exit code, and what it has printed.
 fn founders(cluster: &Cluster, peer: &str, args: &[&str]) -> (i32, String) {
@@ -209,6 +212,30 @@ fn a_cluster_that_was_tried_out_alone_gets_three_founders_and_loses_the_first() 
     sender.ends_with(0);
     sender.has_ledger(3, 3, 0);
     receiver.signal("-TERM");
+}
+
+#[test]
+fn the_directory_of_a_trial_does_not_keep_the_only_vote() {
+    let cluster = Cluster::of::<3>();
+    let mut alone = cluster.program();
+    alone.args(["node", "--listen", &cluster.founder, "--peers", &cluster.founder]);
+    drop(cluster.spawn(alone.arg("--data").arg(cluster.data(0))).ready());
+
+    let first = cluster.node(0);
+    until("it names the way out", || {
+        first.stderr().contains("To go on alone, list only this node")
+    });
+    let _others = [1, 2].map(|at| cluster.node(at)).map(Process::ready);
+    let first = first.ready();
+
+    ok(&cluster, "push mails", "a\nb\n");
+    until("all replicas vote", || {
+        let (_, text) = run(&cluster, &["founders"]);
+        text.matches("in step").count() == 3 && !text.contains("no vote yet")
+    });
+    drop(first);
+    fs::remove_dir_all(cluster.data(0)).unwrap();
+    assert_eq!(ok(&cluster, "jobs mails --export", "").out.lines().count(), 2);
 }
 
 #[test]
