@@ -11,6 +11,7 @@ use std::{
     time::Duration,
 };
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::environment;
@@ -18,6 +19,43 @@ use super::environment;
 /// The longest sleep of a task that waits for a time of [`now`]. Timers stand still during a suspend, so the task has to
 /// read the clock again to notice one.
 pub const MAX_SLEEP: Duration = Duration::from_secs(1);
+
+/// The shortest suspend that a [`Detector`] reports. Less may be an error of the measurement.
+const MIN_SUSPEND: Duration = Duration::from_millis(1);
+
+/// Tells whether the machine was suspended after an instant of tokio's clock, such as one that a library has taken.
+#[derive(Debug)]
+pub struct Detector(Mutex<Noticed>);
+
+/// The suspends that a [`Detector`] has noticed.
+#[derive(Debug)]
+struct Noticed {
+    /// The time that they have taken together.
+    total: Duration,
+    /// When the last one was noticed. It has ended before that.
+    last: Option<Instant>,
+}
+
+impl Default for Detector {
+    /// Returns a detector for the suspends from now on.
+    fn default() -> Self {
+        Self(Mutex::new(Noticed { total: time_suspended(), last: None }))
+    }
+}
+
+impl Detector {
+    /// Returns whether the machine may have been suspended since `instant`. A suspend counts as having lasted until the
+    /// first call after it.
+    pub fn may_have_slept_since(&self, instant: Instant) -> bool {
+        let total = time_suspended();
+
+        let mut noticed = self.0.lock();
+        if total >= noticed.total + MIN_SUSPEND {
+            *noticed = Noticed { total, last: Some(Instant::now()) };
+        }
+        noticed.last.is_some_and(|last| instant <= last)
+    }
+}
 
 /// Returns tokio's time, plus the time for which the machine was suspended since the first call in this process.
 ///
@@ -34,6 +72,10 @@ pub fn now() -> Instant {
 fn time_suspended() -> Duration {
     static FIRST_READING: OnceLock<(Duration, std::time::Instant)> = OnceLock::new();
     static MOST_MICROS: AtomicU64 = AtomicU64::new(0);
+
+    if let Some(simulated) = environment::current() {
+        return simulated.time_suspended();
+    }
 
     // The clocks cannot be read at the same moment. In this order, a delay between two readings makes the result too
     // small, never too large, so the largest result so far is the best one.

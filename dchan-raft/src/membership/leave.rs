@@ -12,7 +12,7 @@ use crate::{
     network::{Request, Response},
     state::Shared,
     storage::Raft,
-    types::Metrics,
+    types::{Metrics, handover},
 };
 
 /// How often a departing leader checks whether the other nodes have learned of its removal.
@@ -70,11 +70,11 @@ async fn remove_self(shared: &Shared, within: Duration) -> Result<(), Membership
     // its lease expires.
     let raft = shared.raft.get();
     if let Some(raft) = raft {
-        let handover = async {
+        let handing_over = async {
             transfer_leadership(shared, raft).await;
             stop_replication(shared, raft).await;
         };
-        let _ = timeout(within / 2, handover).await;
+        let _ = timeout(within / 2, handing_over).await;
     }
 
     // This comes last, because an operator may stop the leader as soon as the view shows that this node is gone.
@@ -165,6 +165,10 @@ async fn transfer_leadership(shared: &Shared, raft: &Raft) {
         };
 
         tracing::info!(to = %successor, "transfers leadership");
+        // A successor that takes even longer gets the transfer all the same, so that the others begin an election.
+        let catching_up = handover::wait_until_caught_up(raft, successor.0);
+        let _is_late = timeout(shared.config.times.request, catching_up).await;
+
         if raft.trigger().transfer_leader(successor.0).await.is_err() {
             return;
         }

@@ -4,6 +4,7 @@ pub(crate) mod answered_vote;
 mod command;
 pub(crate) mod election_hold;
 mod epoch;
+pub(crate) mod handover;
 pub(crate) mod lineage;
 mod past_voters;
 mod quiet_log;

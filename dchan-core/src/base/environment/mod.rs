@@ -49,6 +49,11 @@ pub trait Environment: Send + Sync {
     /// Returns the time on the wall clock of the process's machine.
     fn wall_clock(&self) -> SystemTime;
 
+    /// Returns for how long the process's machine has been suspended in all. tokio's clock does not count that time.
+    fn time_suspended(&self) -> Duration {
+        Duration::ZERO
+    }
+
     /// Returns the disk of the process's machine.
     fn file_system(&self) -> &dyn FileSystem;
 

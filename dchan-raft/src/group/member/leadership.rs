@@ -18,13 +18,17 @@ use dchan_core::{
     internal::{
         environment,
         environment::{Step, observe},
+        suspend,
     },
 };
 use openraft::{
     LogIdOptionExt, RaftMetrics, ServerState, async_runtime::watch::WatchReceiver,
     errors::ClientWriteError, impls::ProgressResponder, raft::linearizable_read::LinearizerOption,
 };
-use tokio::{sync::watch, time::timeout};
+use tokio::{
+    sync::watch,
+    time::{Instant, timeout},
+};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
@@ -65,6 +69,7 @@ pub(crate) struct Leadership {
     pub(super) timers: Timers,
     pub(super) clock: Arc<Clock>,
     pub(super) followers: Arc<Followers>,
+    pub(super) suspends: suspend::Detector,
     /// Held from when an entry is proposed until it is committed.
     pub(super) write_lock: tokio::sync::Mutex<()>,
     /// Set to `true` when a handover begins. The handover then waits until all receivers of this channel are dropped.
@@ -186,11 +191,13 @@ impl Leadership {
         let watched = self.raft.metrics();
         let metrics = watched.borrow_watched();
 
-        let age = metrics
-            .last_quorum_acked
-            .as_ref()
-            .map(|acked| openraft::Instant::elapsed(&**acked));
-        let is_fresh = age.is_some_and(|age| age < time * 9 / 10);
+        // openraft's clock stands still while this machine is suspended, whereas the followers' clocks go on. So an
+        // answer from before a suspend may be of any age.
+        let is_fresh = metrics.last_quorum_acked.as_ref().is_some_and(|acked| {
+            let now = Instant::now();
+            let age = openraft::Instant::elapsed(&**acked);
+            age < time * 9 / 10 && !self.suspends.may_have_slept_since(now - age)
+        });
 
         // A sole voter needs no answers. That is checked last, because listing the voters allocates, and this function
         // runs for each job that is handed out.

@@ -11,6 +11,7 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
+use dchan_core::internal::suspend;
 use openraft::{ServerState, async_runtime::watch::WatchReceiver};
 use tokio::{sync::watch, time::timeout};
 use tracing::info;
@@ -22,15 +23,16 @@ use crate::{
     group::{
         disk::failure::Failure,
         status::Status,
-        types::{Host, StoredMembership, Vote},
+        types::{Host, MemberId, StoredMembership, Vote},
     },
-    types::reelection,
+    types::{handover, reelection},
 };
 
 /// For how many election timeouts a follower names a leader that is silent.
 const MAX_SILENT_ELECTIONS: u32 = 3;
 
-/// For how many election timeouts a member that has ended its term waits for another one to take over.
+/// For how many election timeouts a member that has ended its term waits for its successor to catch up, and then for
+/// another member to take over.
 const MAX_HANDOVER_ELECTIONS: u32 = 8;
 
 /// Runs until the replica fails or is told to stop, and then closes it. Returns the failure, if there is one. Call this in
@@ -182,6 +184,7 @@ async fn lead_each_term(
 
         // openraft still leads.
         if let Some(successor) = term.successor.get() {
+            wait_for_successor(engine, running, *successor).await;
             let triggered = running.raft.trigger().transfer_leader(*successor).await;
             if let Err(error) = triggered {
                 return format!("Raft has failed: {error}");
@@ -194,6 +197,23 @@ async fn lead_each_term(
         if taken_over.is_err() {
             return "no other member has taken over the leadership".into();
         }
+    }
+}
+
+/// Waits until the successor has this member's last entry. No entries follow that one, because the term has ended. A
+/// successor that has failed meanwhile, or whose disk hangs, is given up.
+async fn wait_for_successor(engine: &Engine, running: &Running, successor: MemberId) {
+    let has_failed = async {
+        while running.followers.answering(successor).is_some() {
+            engine.timers.sleep(engine.timing.heartbeat).await;
+        }
+    };
+
+    tokio::select! {
+        biased;
+        () = handover::wait_until_caught_up(&running.raft, successor) => {}
+        () = has_failed => {}
+        () = engine.timers.sleep(engine.timing.election_max * MAX_HANDOVER_ELECTIONS) => {}
     }
 }
 
@@ -210,6 +230,7 @@ fn begin_term(engine: &Engine, running: &Running, vote: Vote) -> Arc<Leadership>
         timers: engine.timers.clone(),
         clock: engine.clock.clone(),
         followers: running.followers.clone(),
+        suspends: suspend::Detector::default(),
         write_lock: tokio::sync::Mutex::new(()),
         notice: watch::Sender::new(false),
         successor: OnceLock::new(),

@@ -212,6 +212,20 @@ async fn a_leader_that_is_cut_off_loses_its_lease_and_its_entry() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_leader_whose_machine_was_suspended_has_no_lease_until_a_majority_answers_again() {
+    let cluster = Cluster::running(3).await;
+    let (leader, term) = cluster.leader().await;
+    let process = &cluster.members[&leader].process;
+    let has_lease = || process.enter(|| term.has_lease());
+    assert!(has_lease());
+
+    cluster.machines[&leader].state().time_suspended += secs(60);
+    assert!(!has_lease());
+    assert!(!process.enter(|| term.has_majority()));
+    WAIT.until("the followers renew the lease", has_lease).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_follower_that_restarts_keeps_the_promise_of_its_lease() {
     for seed in 0..10 {
         let mut cluster = Cluster::running(3).await;
@@ -240,6 +254,32 @@ async fn a_leader_that_steps_down_hands_over_at_once_unless_it_is_alone() {
         assert_eq!(cluster.leader().await.0 == leader, founders == 1);
         assert_eq!(term.has_lease(), founders == 1);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_leader_that_steps_down_waits_until_its_slow_successor_has_the_last_entry() {
+    let mut cluster = Cluster::running(3).await;
+    let ((leader, term), followers) = (cluster.leader().await, cluster.followers().await);
+    sleep(secs(2)).await;
+
+    // Only the fsync of the last entry is slow, so that the election after it takes no time.
+    let fsync = secs(1);
+    for follower in &followers {
+        cluster.machines[follower].state().latency = fsync;
+    }
+    let process = cluster.members[&leader].process.clone();
+    let command = Command::default().encode();
+    let began = Instant::now();
+    tokio::spawn(process.clone().run(async move { term.commit(command, vec![]).await }));
+    sleep(Duration::from_millis(50)).await;
+    for follower in &followers {
+        cluster.machines[follower].state().latency = Duration::from_millis(1);
+    }
+
+    process.run(cluster.members[&leader].group.step_down(secs(5))).await;
+    assert_ne!(cluster.leader().await.0, leader);
+    assert!(began.elapsed() < fsync + Duration::from_millis(100), "{:?}", began.elapsed());
+    cluster.check().await;
 }
 
 #[tokio::test(start_paused = true)]

@@ -39,6 +39,8 @@ pub(super) struct State {
     /// The wall clock at the instant `started`.
     pub(super) wall_clock: SystemTime,
     started: Instant,
+    /// The time of all suspends, which tokio's clock has not counted.
+    pub(super) time_suspended: Duration,
 }
 
 /// `None` is a directory.
@@ -76,6 +78,7 @@ impl Machine {
             bad_sector: None,
             wall_clock: SystemTime::UNIX_EPOCH + Duration::from_secs(1_800_000_000),
             started: Instant::now(),
+            time_suspended: Duration::ZERO,
         })))
     }
 
@@ -200,6 +203,10 @@ impl Environment for Process {
     fn wall_clock(&self) -> SystemTime {
         let state = self.machine.state();
         state.wall_clock + state.started.elapsed()
+    }
+
+    fn time_suspended(&self) -> Duration {
+        self.machine.state().time_suspended
     }
 
     fn file_system(&self) -> &dyn FileSystem {
