@@ -28,6 +28,8 @@ pub struct Status {
     pub leader: Option<NodeId>,
     /// Why this member does not take part, and the remedy.
     pub fault: Option<String>,
+    /// Whether the fault is only that this founder has had no replica for a while, and waits for one from a leader.
+    pub awaits_replica: bool,
     /// On the leader, one entry for each founder and each other member. Otherwise it is empty.
     pub copies: Vec<Replica>,
     /// On the leader, the founders in the view that have been neither in step nor making progress for 20 s.

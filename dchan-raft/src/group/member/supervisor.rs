@@ -748,6 +748,8 @@ impl Supervisor {
         self.engine.update_status(|status| {
             status.has_read |= !matches!(self.state, State::Unread { .. });
             status.is_known = known_group.is_some();
+            // Without a replica, the wait for one is the only fault.
+            status.awaits_replica = fault.is_some() && matches!(self.state, State::Absent { .. });
             status.fault = fault;
             status.diverged =
                 self.diverged.as_ref().map(|replica| replica.path.display().to_string());
