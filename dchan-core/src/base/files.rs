@@ -127,23 +127,36 @@ pub fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
 
 /// Creates a directory and its missing parents, and fsyncs each new directory entry. On Unix, only the owner can enter
 /// the new directories, while existing ones keep their modes.
+///
+/// A new directory is [ignored by git](fs::hide_from_git), because it gets keys or jobs. Its parents, and a directory
+/// that exists already, may also hold the user's files, so git sees them as before.
 pub fn create_dir(path: &Path) -> io::Result<()> {
+    let is_new = create_with_parents(path)?;
+    if is_new {
+        fs::hide_from_git(path)?;
+    }
+    Ok(())
+}
+
+/// Returns whether this call has created the directory.
+fn create_with_parents(path: &Path) -> io::Result<bool> {
     if fs::try_exists(path)? {
         return if fs::is_dir(path) {
-            Ok(())
+            Ok(false)
         } else {
             Err(io::ErrorKind::NotADirectory.into())
         };
     }
 
-    create_dir(parent(path))?;
-    match fs::create_dir(path) {
-        Ok(()) => {}
+    create_with_parents(parent(path))?;
+    let is_new = match fs::create_dir(path) {
+        Ok(()) => true,
         // Another thread or process has created the directory meanwhile, and may not have fsynced its entry yet.
-        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => false,
         Err(error) => return Err(error),
-    }
-    sync_dir(parent(path))
+    };
+    sync_dir(parent(path))?;
+    Ok(is_new)
 }
 
 /// Returns the directory that contains `path`. For a bare name, that is the working directory.
@@ -156,6 +169,17 @@ fn parent(path: &Path) -> &Path {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_new_directory_is_hidden_from_git() {
+        let dir = tempfile::tempdir().unwrap();
+        create_dir(dir.path()).unwrap();
+        create_dir(&dir.path().join("parent/new")).unwrap();
+
+        assert_eq!(fs::names(dir.path()).unwrap(), ["parent"]);
+        assert_eq!(fs::names(&dir.path().join("parent")).unwrap(), ["new"]);
+        assert_eq!(fs::read(&dir.path().join("parent/new/.gitignore")).unwrap(), b"*\n");
+    }
 
     #[test]
     fn a_copy_of_the_descriptor_does_not_keep_the_directory_locked() {

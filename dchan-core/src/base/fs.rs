@@ -217,6 +217,12 @@ pub fn create_dir(path: &Path) -> io::Result<()> {
     builder.create(path)
 }
 
+/// Makes git ignore a directory with all its content, by a `.gitignore` in it. A simulated disk has no repository, and
+/// gets no such file.
+pub fn hide_from_git(dir: &Path) -> io::Result<()> {
+    simulated(|_| Ok(())).unwrap_or_else(|| fs::write(dir.join(".gitignore"), "*\n"))
+}
+
 /// Renames a file or directory atomically. An existing file is replaced.
 pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
     simulated(|disk| disk.rename(from, to)).unwrap_or_else(|| fs::rename(from, to))

@@ -18,7 +18,7 @@ use crate::{
 
 /// How long the certificate of an authority is valid.
 const AUTHORITY_VALIDITY: Duration = Duration::days(3650);
-/// How long a node's certificate is valid by default.
+/// How long a certificate for hosts, or that of a viewer, is valid by default.
 const NODE_VALIDITY: Duration = Duration::days(365);
 /// Certificates are backdated by this much to tolerate clock skew.
 const CLOCK_SKEW: Duration = Duration::hours(1);
@@ -114,11 +114,12 @@ impl Authority {
         &self,
         hosts: impl IntoIterator<Item = impl AsRef<str>>,
     ) -> Result<Issued, AuthorityError> {
-        let (from, until) = self.default_period();
+        let (from, until) = self.period(NODE_VALIDITY);
         self.issue_between(hosts, from, until)
     }
 
-    /// Issues a certificate for any host of the named cluster. It is valid as long as those of [`issue`](Self::issue).
+    /// Issues a certificate for any host of the named cluster. It is valid until the CA expires, because its end would
+    /// stop all nodes at once. [`issue_for_any_host_lasting`](Self::issue_for_any_host_lasting) sets a shorter time.
     ///
     /// Any number of nodes can share it, and each may advertise any address. Its holder can therefore impersonate every
     /// node of the cluster.
@@ -136,9 +137,23 @@ impl Authority {
     ///
     /// Returns an error if the name is not 1 to 255 bytes long, or if the CA has expired.
     pub fn issue_for_any_host(&self, cluster: &str) -> Result<Issued, AuthorityError> {
+        self.issue_for_any_host_lasting(cluster, std::time::Duration::MAX)
+    }
+
+    /// Like [`issue_for_any_host`](Self::issue_for_any_host), but the certificate expires after `lifetime`, or with the
+    /// CA if that is earlier.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the name is not 1 to 255 bytes long, or if the CA has expired.
+    pub fn issue_for_any_host_lasting(
+        &self,
+        cluster: &str,
+        lifetime: std::time::Duration,
+    ) -> Result<Issued, AuthorityError> {
         check_cluster_name(cluster)?;
 
-        let (from, until) = self.default_period();
+        let (from, until) = self.period(lifetime.try_into().unwrap_or(Duration::MAX));
         let uri = SanType::URI(any_host::uri_for(cluster).try_into()?);
         self.sign(Holder::Node, vec![uri], from, until)
     }
@@ -154,7 +169,7 @@ impl Authority {
     pub fn issue_for_viewer(&self, cluster: &str) -> Result<Issued, AuthorityError> {
         check_cluster_name(cluster)?;
 
-        let (from, until) = self.default_period();
+        let (from, until) = self.period(NODE_VALIDITY);
         let uri = SanType::URI(any_host::uri_for_viewer(cluster).try_into()?);
         self.sign(Holder::Viewer, vec![uri], from, until)
     }
@@ -201,12 +216,12 @@ impl Authority {
         self.issuer.key().serialize_pem()
     }
 
-    /// Returns the beginning and the end of the validity of a node certificate that is issued now.
-    fn default_period(&self) -> (OffsetDateTime, OffsetDateTime) {
+    /// Returns the beginning and the end of the validity of a certificate that is issued now.
+    fn period(&self, lifetime: Duration) -> (OffsetDateTime, OffsetDateTime) {
         let now = OffsetDateTime::now_utc();
 
         // Peers refuse the certificate once the CA has expired, so it does not claim to be valid for longer.
-        let mut until = now + NODE_VALIDITY;
+        let mut until = now.saturating_add(lifetime);
         if let Some(authority_end) = self.validity.end() {
             until = until.min(authority_end);
         }
@@ -251,7 +266,7 @@ impl Issued {
 }
 
 impl Holder {
-    /// Returns the common name, by which a browser lists the certificate.
+    /// Returns the common name, by which a browser lists the certificate, and the proxies of the manual admit only nodes.
     fn name(self) -> &'static str {
         match self {
             Self::Node => "dchan node",
@@ -394,6 +409,23 @@ mod tests {
         authority.validity.until = now - 1;
         let said = authority.issue(["a"]).unwrap_err().to_string();
         assert!(said.contains("expired on"), "{said}");
+    }
+
+    #[test]
+    fn an_identity_lasts_as_long_as_its_authority_unless_told_otherwise() {
+        let authority = Authority::new().unwrap();
+        let end_of = |issued: Issued| {
+            let pem = Pem { what: "it", bytes: issued.certificate_pem().as_bytes() };
+            let certificate = pem.certificates().unwrap().remove(0);
+            let (_, parsed) = X509Certificate::from_der(&certificate).unwrap();
+            parsed.validity().not_after.timestamp() as u64
+        };
+        assert_eq!(end_of(authority.issue_for_any_host("shop").unwrap()), authority.validity.until);
+
+        let day = std::time::Duration::from_hours(24);
+        let before = UnixTime::now().as_secs();
+        let end = end_of(authority.issue_for_any_host_lasting("shop", day).unwrap());
+        assert!((before..=UnixTime::now().as_secs()).contains(&(end - day.as_secs())));
     }
 
     #[test]

@@ -33,10 +33,11 @@ struct StoredState {
     snapshot: Option<Vec<u8>>,
 }
 
-/// Reads all files of a data directory except the lock file.
+/// Reads all files of a data directory except those without state.
 fn read_files(dir: &Path) -> Files {
     let files = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap());
-    let files = files.filter(|entry| entry.file_name() != "lock");
+    let files =
+        files.filter(|entry| entry.file_name() != "lock" && entry.file_name() != ".gitignore");
     files
         .map(|entry| (entry.file_name().into(), fs::read(entry.path()).unwrap()))
         .collect()

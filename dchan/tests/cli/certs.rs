@@ -66,13 +66,13 @@ fn an_authority_and_certificates_are_made_and_what_comes_next_is_said() {
     let init = certs(&dir, &["init"]);
     assert!(init.status.success(), "{}", said(&init.stderr));
     assert!(said(&init.stdout).contains("dchan certs issue HOST --dir"), "{}", said(&init.stdout));
-    assert_eq!(names(&dir), ["ca.key", "ca.pem"]);
+    assert_eq!(names(&dir), [".gitignore", "ca.key", "ca.pem"]);
     let issue = certs(&dir, &["issue", "10.0.0.1", "a.shop"]);
     assert!(issue.status.success(), "{}", said(&issue.stderr));
     for word in ["10.0.0.1, a.shop", "--ca", "--cert", "--key", "renew"] {
         assert!(said(&issue.stdout).contains(word), "{word}: {}", said(&issue.stdout));
     }
-    assert_eq!(names(&dir), ["10.0.0.1.key", "10.0.0.1.pem", "ca.key", "ca.pem"]);
+    assert_eq!(names(&dir), [".gitignore", "10.0.0.1.key", "10.0.0.1.pem", "ca.key", "ca.pem"]);
     let file = |name| dir.join(name);
     let tls =
         dchan::tls::Tls::from_files(file("ca.pem"), file("10.0.0.1.pem"), file("10.0.0.1.key"));
@@ -81,7 +81,7 @@ fn an_authority_and_certificates_are_made_and_what_comes_next_is_said() {
     for (path, _) in contents(&dir) {
         let mode =
             std::os::unix::fs::PermissionsExt::mode(&fs::metadata(&path).unwrap().permissions());
-        let key = path.extension().unwrap() == "key";
+        let key = path.extension().is_some_and(|extension| extension == "key");
         assert!(!key || mode & 0o777 == 0o600, "{} has mode {mode:o}", path.display());
     }
 }
@@ -105,6 +105,30 @@ fn a_viewer_gets_a_certificate_for_its_cluster_that_names_no_host() {
             dchan::tls::Tls::from_files(dir.join("ca.pem"), file("pem"), file("key")).unwrap();
         assert!(tls.is_for_viewer() && tls.names().is_empty());
         assert_eq!(tls.clusters(), [format!("viewer/{cluster}")]);
+    }
+}
+
+#[test]
+fn an_identity_lasts_as_long_as_its_authority_unless_it_gets_a_lifetime() {
+    const DAY: i64 = 24 * 3600;
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
+    assert!(certs(dir, &["init"]).status.success());
+    let expiries = |name| dchan::tls::Tls::from_identity_file(dir.join(name)).unwrap().expiries();
+
+    let issue = certs(dir, &["issue", "--any-host"]);
+    assert!(said(&issue.stdout).contains("3650 days, until the authority expires"), "{issue:?}");
+    let default = expiries("identity.pem");
+    assert_eq!(default.node.remaining_seconds, default.authority.remaining_seconds);
+
+    let issue = certs(dir, &["issue", "--any-host", "--cluster", "short", "--lifetime", "90d"]);
+    assert!(said(&issue.stdout).contains("good for 90 days:"), "{issue:?}");
+    let remaining = expiries("identity-short.pem").node.remaining_seconds;
+    assert!((89 * DAY..=90 * DAY).contains(&remaining), "{remaining}");
+
+    for other in ["a", "--viewer"] {
+        let refused = certs(dir, &["issue", other, "--lifetime", "90d"]);
+        assert_eq!(refused.status.code(), Some(2), "{other}");
     }
 }
 

@@ -237,7 +237,7 @@ fn certificates_that_expire_are_announced_until_they_are_renewed() {
     };
     let identity = cluster.path("identity.pem");
     let issue = |dir: &str, days_ago| {
-        certs(dir, &["issue", "--any-host"], days_ago);
+        certs(dir, &["issue", "--any-host", "--lifetime", "365d"], days_ago);
         fs::rename(cluster.path(dir).join("identity.pem"), &identity).unwrap();
     };
 

@@ -4,6 +4,7 @@ use std::{
     fs::{self, OpenOptions},
     io::{self, Write},
     path::{Path, PathBuf},
+    time::Duration,
 };
 
 use anyhow::{Context, anyhow};
@@ -31,9 +32,9 @@ const PUBLIC_MODE: u32 = 0o644;
 pub(crate) async fn run(command: &CertsCommand, stop: &Stop) -> Result<Exit, Failure> {
     let result = match command {
         CertsCommand::Init { dir } => init(&dir.path),
-        CertsCommand::Issue { any_host: true, cluster, dir, .. } => {
+        CertsCommand::Issue { any_host: true, cluster, lifetime, dir, .. } => {
             let cluster = chosen_cluster(cluster.as_deref())?;
-            issue_identity(&cluster, &dir.path)
+            issue_identity(&cluster, *lifetime, &dir.path)
         }
         CertsCommand::Issue { viewer: true, cluster, dir, .. } => {
             let cluster = chosen_cluster(cluster.as_deref())?;
@@ -107,9 +108,13 @@ fn issue(hosts: &[String], dir: &Path) -> anyhow::Result<String> {
 
 /// Makes the identity file of a cluster, with a certificate for any host. The authority must be in `dir`, where the
 /// file is written, too. Returns a text that says what to do next.
-fn issue_identity(cluster: &str, dir: &Path) -> anyhow::Result<String> {
+fn issue_identity(cluster: &str, lifetime: Option<Duration>, dir: &Path) -> anyhow::Result<String> {
     let authority = read_authority(&KeyPairFiles::new(dir, AUTHORITY_NAME))?;
-    let identity = authority.identity_pem(&authority.issue_for_any_host(cluster)?);
+    let issued = match lifetime {
+        Some(lifetime) => authority.issue_for_any_host_lasting(cluster, lifetime)?,
+        None => authority.issue_for_any_host(cluster)?,
+    };
+    let identity = authority.identity_pem(&issued);
     let lifetime = describe_lifetime(&identity)?;
 
     let name = format!("{}.pem", file_stem("identity", cluster));
@@ -154,7 +159,8 @@ fn issue_for_viewer(cluster: &str, dir: &Path) -> anyhow::Result<String> {
          {key}  its key: its holder sees all jobs in the dashboard, and can change nothing\n\
          \n\
          Next, join both in one file, and import that and {ca} into the browser:\n  \
-         openssl pkcs12 -export -in {certificate} -inkey {key} -out {stem}.p12\n"
+         openssl pkcs12 -export -in {certificate} -inkey {key} -out {bundle}\n",
+        bundle = dir.join(format!("{stem}.p12")).display()
     ))
 }
 
@@ -168,16 +174,22 @@ fn file_stem(kind: &str, cluster: &str) -> String {
     format!("{kind}-{safe_name}")
 }
 
-/// Says how long the certificate in an identity is valid. That is less than usual in the last year of its authority.
+/// Says for how long the certificate in an identity is valid. No certificate outlasts its authority.
 fn describe_lifetime(identity: &str) -> anyhow::Result<String> {
-    const DAY_SECONDS: i64 = 24 * 3600;
+    const HOUR_SECONDS: f64 = 3600.0;
 
     let expiries = Tls::from_identity_pem(identity)?.expiries();
+    let hours = expiries.node.remaining_seconds as f64 / HOUR_SECONDS;
+    let time = if hours < 48.0 {
+        format!("{hours:.1} hours")
+    } else {
+        format!("{:.0} days", hours / 24.0)
+    };
+
     if expiries.node.remaining_seconds < expiries.authority.remaining_seconds {
-        return Ok("a year".into());
+        return Ok(time);
     }
-    let days = expiries.node.remaining_seconds / DAY_SECONDS;
-    Ok(format!("only {days} days, when the authority expires"))
+    Ok(format!("{time}, until the authority expires"))
 }
 
 /// Returns the name of the cluster as a node would choose it. clap does not read the variable, because it would then
