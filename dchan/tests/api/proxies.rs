@@ -286,12 +286,16 @@ async fn reaches_the_node(proxy: &Proxy, mut client: ClientConfig) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_proxy_passes_on_only_clients_with_a_certificate_of_the_cluster() {
+async fn a_proxy_passes_on_only_clients_with_the_certificate_of_a_node() {
     let authority = Authority::new().unwrap();
     let foreign = Authority::new().unwrap().issue(["127.0.0.1"]).unwrap();
     let stranger =
         Tls::from_pem(authority.certificate_pem(), foreign.certificate_pem(), foreign.key_pem());
     let stranger = stranger.unwrap();
+    let viewer = authority.identity_pem(&authority.issue_for_viewer("dchan").unwrap());
+    let viewer = Tls::from_identity_pem(viewer).unwrap();
+    let any_host = authority.identity_pem(&authority.issue_for_any_host("dchan").unwrap());
+    let any_host = Tls::from_identity_pem(any_host).unwrap();
 
     for kind in [Kind::Nginx, Kind::Haproxy] {
         let Some(proxy) = Proxy::start(kind, Some(&authority)).await else {
@@ -303,6 +307,8 @@ async fn a_proxy_passes_on_only_clients_with_a_certificate_of_the_cluster() {
         anonymous.client_auth_cert_resolver = Arc::new(NoCertificate);
 
         assert!(reaches_the_node(&proxy, member).await);
+        assert!(reaches_the_node(&proxy, any_host.client(b"h2")).await);
+        assert!(!reaches_the_node(&proxy, viewer.client(b"h2")).await);
         assert!(!reaches_the_node(&proxy, anonymous).await);
         assert!(!reaches_the_node(&proxy, stranger.client(b"h2")).await);
     }
