@@ -5,9 +5,10 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use croner::JobType;
 use jiff::{Timestamp, civil::DateTime, tz::TimeZone};
 
-use super::cron_syntax;
+use super::{cron_ambiguity, cron_syntax};
 use crate::{
     base::millis::Millis,
     options::timing::{Rule, Timing},
@@ -45,6 +46,9 @@ pub enum CronError {
         "invalid cron expression ({0}): expected `MINUTE HOUR DAY MONTH WEEKDAY`, such as `0 3 * * *`"
     )]
     Expression(String),
+    /// The expression is valid, but may well mean something else than it would do. The text says what to write instead.
+    #[error("ambiguous cron expression: {0}")]
+    Ambiguous(String),
     /// No date matches the expression, as with 30 February.
     #[error("the cron expression matches no date")]
     Never,
@@ -62,7 +66,8 @@ impl Cron {
     ///
     /// # Errors
     ///
-    /// Fails if the expression is invalid, or matches no date.
+    /// Fails if the expression is invalid, or matches no date. Also fails if it is ambiguous, as with a step that exceeds
+    /// its field (`*/90`), or with days that other schedulers read differently (`0 0 */2 * MON`, `0 0 9 ? * 2`).
     pub fn new(expression: &str) -> Result<Self, CronError> {
         if expression.len() > MAX_LEN {
             return Err(CronError::Expression(format!("it has more than {MAX_LEN} bytes")));
@@ -76,12 +81,23 @@ impl Cron {
             )));
         }
 
-        let cron =
-            Self { expression: stored.into(), parsed, zone_name: "UTC", zone: TimeZone::UTC };
+        cron_ambiguity::check(expression).map_err(CronError::Ambiguous)?;
+
+        let cron = Self::in_utc(stored.into(), parsed);
         if cron.next_after_millis(0).is_none() {
             return Err(CronError::Never);
         }
         Ok(cron)
+    }
+
+    /// Reads the timing of a schedule that any release has stored. It ticks as it did, even if [`new`](Self::new) refuses it.
+    pub(super) fn from_stored(expression: &str, zone: &str) -> Result<Self, CronError> {
+        let parsed = cron_syntax::parse_stored(expression).map_err(CronError::Expression)?;
+        Self::in_utc(expression.into(), parsed).zone(zone)
+    }
+
+    fn in_utc(expression: Box<str>, parsed: croner::Cron) -> Self {
+        Self { expression, parsed, zone_name: "UTC", zone: TimeZone::UTC }
     }
 
     /// Sets the time zone, by its IANA name, such as `America/New_York`, in any case. The rules of the zones are
@@ -108,11 +124,38 @@ impl Cron {
     /// Like [`next_after`](Self::next_after), in milliseconds since 1970.
     pub(crate) fn next_after_millis(&self, wall: Millis) -> Option<Millis> {
         let second = i64::try_from(wall / 1000).ok()?;
-        let start = Timestamp::from_second(second).ok()?.to_zoned_datetime(self.zone.clone());
-        let found = self.parsed.find_next_occurrence(&start, false).ok()?;
+        let start = Timestamp::from_second(second).ok()?;
 
-        let next = Millis::try_from(found.timestamp().as_millisecond()).ok()?;
+        let zoned_start = start.to_zoned_datetime(self.zone.clone());
+        let found = self.parsed.find_next_occurrence(&zoned_start, false).ok();
+        let found = found.map(|found| found.timestamp());
+        let tick = self.tick_after_gap(start, found).or(found)?;
+
+        let next = Millis::try_from(tick.as_millisecond()).ok()?;
         (next > wall).then_some(next)
+    }
+
+    /// Returns the end of the first gap between `start` and `end` that leaves out a fixed time of this expression.
+    ///
+    /// croner drops such a tick if the gap ends on a day that the expression does not match, as it can at midnight.
+    fn tick_after_gap(&self, start: Timestamp, end: Option<Timestamp>) -> Option<Timestamp> {
+        if self.parsed.determine_job_type() != JobType::FixedTime {
+            return None;
+        }
+
+        let changes = self.zone.following(start).take(MAX_CLOCK_CHANGES);
+        changes
+            .map(|change| change.timestamp())
+            .take_while(|change| end.is_none_or(|end| *change < end))
+            .find(|change| self.match_in_gap(change.as_second()).is_some())
+    }
+
+    /// Returns the first matching local second that the change of the clocks at this second leaves out.
+    fn match_in_gap(&self, change: i64) -> Option<i64> {
+        // The range is empty unless the clocks go forward.
+        let gap_start = self.local(change - 1)? + 1;
+        let gap = gap_start..self.local(change)?;
+        self.first_match(gap.start).filter(|time| gap.contains(time))
     }
 
     /// Describes the first tick after `now` that a change of the clocks moves, and the first that it does not repeat.
@@ -146,13 +189,11 @@ impl Cron {
 
     /// Returns a local time that the change of the clocks at this second leaves out, and whose tick is made up.
     fn skipped_time(&self, change: i64) -> Option<DateTime> {
-        // The range is empty unless the clocks go forward.
-        let gap_start = self.local(change - 1)? + 1;
-        let gap = gap_start..self.local(change)?;
-        let time = self.first_match(gap.start).filter(|time| gap.contains(time))?;
+        let time = self.match_in_gap(change)?;
 
         // If the end of the gap matches by itself, the tick at the change is no moved one.
-        let ticks_anyway = self.first_match(gap.end) == Some(gap.end);
+        let gap_end = self.local(change)?;
+        let ticks_anyway = self.first_match(gap_end) == Some(gap_end);
         if !self.ticks_at(change) || ticks_anyway {
             return None;
         }
@@ -210,6 +251,10 @@ fn civil(local: i64) -> Option<DateTime> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn millis(time: &str) -> Millis {
+        time.parse::<Timestamp>().unwrap().as_millisecond() as Millis
+    }
 
     #[test]
     fn invalid_expressions_and_zones_are_refused_with_the_reason() {
@@ -287,28 +332,97 @@ mod tests {
     }
 
     #[test]
-    fn expressions_that_mean_something_else_than_it_seems_get_a_warning() {
-        let warnings = |expression| Timing::from(Cron::new(expression).unwrap()).warnings();
+    fn expressions_that_may_mean_something_else_are_refused_with_the_remedy() {
         for (expression, part) in [
             ("*/90 * * * *", "--every"),
+            ("0 0/36 * * *", "--every"),
             ("0 0 */2 * MON", "`+MON`"),
+            ("0 0 */2 * MON", "`1-31/2`"),
+            ("0 0 1 * */2", "`0-6/2`"),
+            ("0 0 0 */2 * MON *", "`+MON`"),
             ("0 0 12 ? * 2", "Quartz"),
+            ("0 0 12 ? * 2-6 *", "Quartz"),
             ("0 0 15 * FRI#2", "`+FRI#2`"),
+        ] {
+            let Err(CronError::Ambiguous(reason)) = Cron::new(expression) else {
+                panic!("{expression} is not refused as ambiguous");
+            };
+            assert!(reason.contains(part), "{reason}");
+        }
+    }
+
+    #[test]
+    fn expressions_with_one_meaning_are_accepted_without_a_warning() {
+        for expression in [
+            "*/60 * * * *",
+            "*/45 * * * *",
+            "0 0 1,15 * MON",
+            "0 0 */2 * +MON",
+            "0 0 1-31/2 * MON",
+            "0 0 12 ? * FRI-MON",
+            "0 0 12 ? * MON/2",
+            "0 0 12 ? * 0-4",
+            "@daily",
+        ] {
+            let timing = Timing::from(Cron::new(expression).unwrap());
+            assert!(timing.warnings().is_empty(), "{expression}");
+        }
+    }
+
+    #[test]
+    fn unusual_expressions_get_a_warning() {
+        for (expression, part) in [
             ("0 0 * * *,SAT#3", "matches every"),
             ("0 0 * * SUN-SUN", "one value"),
             ("0 9 31W * *", "`LW`"),
         ] {
-            assert!(warnings(expression).concat().contains(part), "{expression}");
+            let warnings = Timing::from(Cron::new(expression).unwrap()).warnings();
+            assert!(warnings.concat().contains(part), "{expression}");
         }
-        for expression in ["*/60 * * * *", "0 0 1,15 * MON", "0 0 */2 * +MON", "@daily"] {
-            assert!(warnings(expression).is_empty(), "{expression}");
+    }
+
+    #[test]
+    fn stored_expressions_that_are_now_refused_tick_as_before() {
+        // That is a Friday, so the next day has an odd date, and is no Monday.
+        let start = millis("2027-01-08T12:00Z");
+        for (expression, next) in [
+            ("0 0 */2 * MON", "2027-01-09T00:00Z"),
+            ("*/90 * * * *", "2027-01-08T13:00Z"),
+            ("0 0 12 ? * 2", "2027-01-12T12:00Z"),
+            ("0 0 * * 5#2L", "2027-01-29T00:00Z"),
+            ("0 0 * * 5LL", "2027-01-29T00:00Z"),
+            ("0 0 * * frill", "2027-01-29T00:00Z"),
+            ("0 0 0 20-31 * +2-3#1L,5LL", "2027-01-26T00:00Z"),
+        ] {
+            assert!(Cron::new(expression).is_err(), "{expression}");
+            let stored = Timing(Rule::Cron { expression: expression.into(), zone: "UTC".into() });
+            assert_eq!(stored.next_by_wall(start), Ok(Some(millis(next))), "{expression}");
+        }
+    }
+
+    #[test]
+    fn a_gap_that_ends_at_midnight_skips_no_fixed_time() {
+        // In Nuuk, the clocks then go from Saturday 23:00 to Sunday 0:00.
+        let change = millis("2027-03-28T01:00Z");
+        let in_nuuk = |expression| Cron::new(expression).unwrap().zone("America/Nuuk").unwrap();
+
+        for expression in ["30 23 * * *", "30 23 * * SAT", "0 23 27 * *", "0,30 23 * 3 SAT#L"] {
+            let cron = in_nuuk(expression);
+            assert_eq!(cron.next_after_millis(change - 3_600_000), Some(change), "{expression}");
+            assert_eq!(cron.next_after_millis(change - 1), Some(change), "{expression}");
+            assert!(cron.next_after_millis(change) > Some(change + 3_600_000), "{expression}");
+        }
+        for expression in ["30 23 * * SUN", "*/30 23 * * SAT"] {
+            assert!(
+                in_nuuk(expression).next_after_millis(change - 1) > Some(change),
+                "{expression}"
+            );
         }
     }
 
     #[test]
     fn vancouver_keeps_its_summer_time_from_2026_on() {
         let cron = Cron::new("0 9 * * *").unwrap().zone("America/Vancouver").unwrap();
-        let millis = |time: &str| time.parse::<Timestamp>().unwrap().as_millisecond() as Millis;
         let next = cron.next_after_millis(millis("2027-01-15T00:00Z"));
         assert_eq!(next, Some(millis("2027-01-15T16:00Z")));
     }

@@ -6,10 +6,10 @@
 use croner::parser::{CronParser, FixedTimeRule, Year};
 
 /// One field of an expression, with the range of its values. Its text is a list of *items*, such as `1-5` or `*/10`.
-struct Field {
-    name: &'static str,
-    first: u32,
-    last: u32,
+pub(super) struct Field {
+    pub(super) name: &'static str,
+    pub(super) first: u32,
+    pub(super) last: u32,
     /// The names of the values, from the first one on.
     names: &'static [&'static str],
 }
@@ -31,8 +31,9 @@ const MONTHS: &[&str] = &[
 const WEEKDAYS: &[&str] =
     &["SUNDAY", "MONDAY", "TUESDAY", "WEDNESDAY", "THURSDAY", "FRIDAY", "SATURDAY"];
 
-const DAY: Field = Field { name: "day of the month", first: 1, last: 31, names: &[] };
-const WEEKDAY: Field = Field { name: "day of the week", first: 0, last: 6, names: WEEKDAYS };
+pub(super) const DAY: Field = Field { name: "day of the month", first: 1, last: 31, names: &[] };
+pub(super) const WEEKDAY: Field =
+    Field { name: "day of the week", first: 0, last: 6, names: WEEKDAYS };
 const FIELDS: [Field; 6] = [
     Field { name: "second", first: 0, last: 59, names: &[] },
     Field { name: "minute", first: 0, last: 59, names: &[] },
@@ -87,68 +88,21 @@ pub(super) fn parse(expression: &str) -> Result<(String, croner::Cron), String> 
     Ok((joined, parsed))
 }
 
-/// Returns how a valid expression may differ from what its author means.
-pub(super) fn warnings(expression: &str) -> Vec<String> {
-    let texts: Vec<_> = expression.split_whitespace().collect();
-    let [_, _, .., day, _, weekday] = texts[..] else {
-        return Vec::new();
+/// Returns the meaning of an expression that any release has stored.
+pub(super) fn parse_stored(expression: &str) -> Result<croner::Cron, String> {
+    let Some((others, weekdays)) = expression.rsplit_once(' ') else {
+        return parse_strictly(expression);
     };
-    let mut warnings: Vec<_> = with_fields(&texts)
-        .filter_map(|(field, text)| field.step_warning(text))
-        .collect();
 
-    // If both day fields are restricted, a day matches if either of them does. `+` demands both.
-    let is_any = |text: &str| matches!(text.split(',').next(), Some("*" | "?"));
-    let matches_either = !is_any(day) && !is_any(weekday) && !weekday.starts_with('+');
-    if matches_either && (day.starts_with('*') || weekday.starts_with('*')) {
-        warnings.push(format!(
-            "the schedule ticks on the days that match `{day}` and also on those that match `{weekday}`, whereas \
-             crontab(5) would demand both. For that, write `+{weekday}`"
-        ));
+    // Up to version 5.1.1, croner ignored any text between a weekday and a final `L`, so `5#2L` and `5LL` meant `5#L`.
+    let mut items = Vec::new();
+    for item in weekdays.to_ascii_uppercase().split(',') {
+        match item.split_once(['#', 'L']) {
+            Some((days, _)) if item.ends_with('L') => items.push(format!("{days}#L")),
+            _ => items.push(item.into()),
+        }
     }
-    if matches_either
-        && !day.starts_with('*')
-        && (weekday.contains('#') || day.contains(['W', 'w']))
-    {
-        warnings.push(format!(
-            "the schedule ticks on the days that match `{day}` and also on those that match `{weekday}`. To demand \
-             both, write `+{weekday}`"
-        ));
-    }
-
-    if matches!(&*day.to_ascii_uppercase(), "29W" | "30W" | "31W") {
-        warnings.push(format!(
-            "`{day}` leaves out the months without that day. The last weekday of each month is `LW`"
-        ));
-    }
-    warnings.extend(texts.iter().filter_map(|text| list_warning(text)));
-
-    // `?` shows that the expression may have been written for Quartz, which numbers the weekdays differently.
-    let has_number = weekday
-        .split([',', '-'])
-        .any(|value| value.starts_with(|c: char| c.is_ascii_digit()));
-    if day == "?" && has_number {
-        warnings.push(format!(
-            "in the day of the week `{weekday}`, 1 is Monday, whereas in Quartz it is Sunday. Names such as `MON` mean \
-             the same in both"
-        ));
-    }
-
-    warnings
-}
-
-/// Warns of a list that has `*`, or a range that ends where it begins.
-fn list_warning(text: &str) -> Option<String> {
-    if text.contains(',') && text.split(',').any(|item| item == "*") {
-        return Some(format!("`{text}` matches every value, because it has `*`"));
-    }
-
-    let range = text.split(',').find(|item| {
-        item.split_once('-').is_some_and(|(start, end)| start.eq_ignore_ascii_case(end))
-    })?;
-    Some(format!(
-        "the range `{range}` has one value, whereas some schedulers read it as all values"
-    ))
+    parse_strictly(&format!("{others} {}", items.join(",")))
 }
 
 /// Parses an expression with croner alone, without rewriting it.
@@ -160,16 +114,12 @@ fn parse_strictly(expression: &str) -> Result<croner::Cron, String> {
 }
 
 /// Pairs five or six texts with their fields.
-fn with_fields<'a>(texts: &[&'a str]) -> impl Iterator<Item = (&'static Field, &'a str)> {
+pub(super) fn with_fields<'a>(
+    texts: &[&'a str],
+) -> impl Iterator<Item = (&'static Field, &'a str)> {
     FIELDS[FIELDS.len().saturating_sub(texts.len())..]
         .iter()
         .zip(texts.iter().copied())
-}
-
-/// Returns the number after the `/` of an item.
-fn step_of(item: &str) -> Option<u32> {
-    let (_, step) = item.split_once('/')?;
-    step.parse().ok()
 }
 
 impl Field {
@@ -272,16 +222,5 @@ impl Field {
         }
         let wraps = self.value(start)? > self.value(end)?;
         wraps.then_some("schedulers disagree on steps in a range that wraps: list the values")
-    }
-
-    /// Warns of a step that exceeds the range of this field, such as `*/90` for the minute.
-    fn step_warning(&self, text: &str) -> Option<String> {
-        let values = self.last - self.first + 1;
-        let item = text.split(',').find(|item| step_of(item).is_some_and(|step| step > values))?;
-        Some(format!(
-            "the step of `{item}` exceeds the {values} values of the {}, so it matches only its first one. For a fixed \
-             interval, use `--every` or `dchan::every`",
-            self.name
-        ))
     }
 }

@@ -3,6 +3,8 @@
 #[cfg(feature = "cron")]
 mod cron;
 #[cfg(feature = "cron")]
+mod cron_ambiguity;
+#[cfg(feature = "cron")]
 mod cron_syntax;
 
 use std::{fmt, time::Duration};
@@ -53,8 +55,8 @@ impl Timing {
         match &self.0 {
             #[cfg(feature = "cron")]
             Rule::Cron { expression, zone } => {
-                let mut warnings = cron_syntax::warnings(expression);
-                if let Ok(cron) = Cron::new(expression).and_then(|cron| cron.zone(zone)) {
+                let mut warnings = cron_ambiguity::warnings(expression);
+                if let Ok(cron) = Cron::from_stored(expression, zone) {
                     let now = dchan_core::internal::environment::wall_clock();
                     warnings.extend(cron.clock_change_warnings(now));
                 }
@@ -80,9 +82,7 @@ impl Timing {
             return Ok(None);
         };
 
-        let cron = Cron::new(expression)
-            .and_then(|cron| cron.zone(zone))
-            .map_err(|error| error.to_string())?;
+        let cron = Cron::from_stored(expression, zone).map_err(|error| error.to_string())?;
         Ok(cron.next_after_millis(wall))
     }
 

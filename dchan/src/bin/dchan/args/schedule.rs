@@ -26,7 +26,8 @@ pub(crate) struct ScheduleArgs {
     pub(crate) name: Option<String>,
     /// Tick at the times of a cron expression: MINUTE HOUR DAY MONTH WEEKDAY, such as '0 3 * * *'
     ///
-    /// If neither day field is *, a day matches either; with + before the weekday, it must match both.
+    /// If neither day field is *, a day matches either; with + before the weekday, it must match both. An
+    /// expression that may mean two things is refused, with the spelling of each.
     /// A sixth field in front is the second. A time that daylight saving leaves out ticks right after the gap, and one that
     /// it repeats ticks once.
     #[arg(long, value_name = "EXPRESSION", value_parser = Cron::new, groups = ["timing", "change"])]
