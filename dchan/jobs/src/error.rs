@@ -4,6 +4,9 @@ use std::fmt;
 
 use dchan_core::{HeadersError, NamespaceError, OpenError};
 
+/// What a push says that was not sent, because its list has stopped.
+pub(crate) const SKIPPED: &str = "it was not added, because an earlier one of its list has failed";
+
 /// The error returned when a queue cannot be opened.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -84,7 +87,7 @@ pub enum PushError<T> {
         reason: String,
     },
     /// The job was not added to a [replicated queue](super::ReplicatedQueue), and another attempt
-    /// would fail in the same way. For example, its unique key is too long.
+    /// would fail in the same way. For example, its unique key is empty or too long.
     #[error("{reason}")]
     Refused {
         /// The job that was pushed.
@@ -100,6 +103,13 @@ pub enum PushError<T> {
         job: T,
         /// The queue, its bound, and the remedy.
         reason: String,
+    },
+    /// An earlier push of the same list has failed. [`PushAllError`](crate::PushAllError) has such jobs as `unsent`.
+    #[doc(hidden)]
+    #[error("{SKIPPED}")]
+    Skipped {
+        /// The job that was pushed.
+        job: T,
     },
 }
 

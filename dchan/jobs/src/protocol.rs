@@ -17,7 +17,7 @@ use crate::{
     base::content::PART_LEN,
     entry::{
         BundleId, Cursor, Event, JobNumber, Millis, NewJob, Obstacle, Origin, Outcome, PushOptions,
-        Recurring, RestorePosition, Role, Settings,
+        Recurring, RestorePosition, Role, Settings, Supplement,
         backup::{Additions, Head, Record},
     },
     info::{
@@ -58,7 +58,7 @@ const REQUEST_WEIGHT: usize = 64;
 /// The weight of a command, without the name of its queue and its fields of variable length.
 const COMMAND_WEIGHT: usize = 160;
 /// The weight of the [`PushExtras`] of a push, without its role.
-const EXTRAS_WEIGHT: usize = 64;
+const EXTRAS_WEIGHT: usize = 80;
 /// The weight of a [`Role`], without its topic.
 const ROLE_WEIGHT: usize = 24;
 /// The weight of the step for one selected job, without the name of its queue.
@@ -171,6 +171,7 @@ pub(crate) struct PushExtras {
     pub(crate) role: Option<Role>,
     /// The leader decides whether the push replaces the job with its key.
     pub(crate) until_begun: bool,
+    pub(crate) supplement: Supplement,
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -244,6 +245,8 @@ pub(crate) enum Action {
     /// Adds a job to each subscribed queue. `size` is that of the message, with its schema.
     Publish {
         event: Event,
+        /// See [`Supplement::has_chosen_id`].
+        has_chosen_id: bool,
         size: u64,
         content: Bytes,
     },
@@ -664,7 +667,9 @@ pub(crate) fn check_records(records: &[Record]) -> Result<(), String> {
             }
             Record::Schedule(schedule) => schedule.recurring.check(&schedule.name)?,
             Record::Subscription { pattern, .. } => check_pattern(pattern)?,
-            Record::Job(job, _) | Record::JobWithRole(job, ..) => {
+            Record::Job(job, _)
+            | Record::JobWithRole(job, ..)
+            | Record::JobWithSupplement(job, ..) => {
                 let mut texts = job.unique.iter().chain(&job.reason);
                 if texts.any(|text| text.len() > 2 * MAX_TEXT_LEN) {
                     return Err("the key or the reason of a job is too long".into());

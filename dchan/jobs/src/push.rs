@@ -10,9 +10,11 @@ use bytes::Bytes;
 use dchan_core::{JobId, Namespace};
 
 use crate::{
-    base::wall_clock::delay_until,
-    entry::{Event, JobNumber, Millis, NewJob, PushOptions, Role, Step, millis},
-    options::retry::Retries,
+    entry::{Event, JobNumber, Millis, NewJob, PushOptions, Role, Step, Supplement, millis},
+    options::{
+        doubtful::{check_expiry, check_id, check_key},
+        retry::Retries,
+    },
     protocol::{Action, PushExtras},
 };
 
@@ -24,6 +26,7 @@ pub struct Push {
     pub retries: Retries,
     /// The unique key holds only until its job begins.
     pub until_begun: bool,
+    pub supplement: Supplement,
     pub(crate) role: Option<Role>,
     /// When the job is due, in milliseconds since 1970. The leader replaces the job's delay with it.
     at: Option<Millis>,
@@ -50,16 +53,42 @@ impl Push {
 
     /// Sets when the job is due. A time before 1970 counts as the start of that year.
     pub(crate) fn set_time(&mut self, time: SystemTime) {
-        // Only warnings depend on this estimate.
-        self.job.delay = millis(delay_until(time));
+        self.job.delay = 0;
         self.at = Some(time.duration_since(UNIX_EPOCH).map_or(0, millis));
+    }
+
+    /// Sets how long the id stays taken, for a caller that may have chosen the id, and may have asked for a time.
+    pub(crate) fn set_memory(&mut self, has_chosen_id: bool, remember: Option<Duration>) {
+        self.job.remember = remember.map_or(0, millis);
+        self.supplement.has_chosen_id = has_chosen_id && remember.is_none();
+    }
+
+    /// Refuses the options with which the push would succeed, and lose its job. Only the leader can compare an expiry with
+    /// a [time](Self::set_time).
+    pub(crate) fn check_doubtful(&self) -> Result<(), String> {
+        // An imported job has what its queue once accepted, and what is left of its delay and its expiry.
+        if self.job.past.is_some() {
+            return Ok(());
+        }
+
+        check_id("the id", self.job.id)?;
+        if let Some(key) = &self.job.unique {
+            check_key("the unique key", key)?;
+        }
+        if let Some(Role::Member(batch) | Role::FollowUp(batch)) = self.role {
+            check_id("the id of the batch", batch)?;
+        }
+        if let Some(expiry) = self.options.expires_in {
+            check_expiry(Duration::from_millis(self.job.delay), Duration::from_millis(expiry))?;
+        }
+        Ok(())
     }
 
     /// Returns the action for the leader. `size` is that of the whole message, with its schema.
     pub(crate) fn into_action(self, size: u64, content: Bytes) -> Action {
-        let Self { job, options, retries, until_begun, role, at } = self;
+        let Self { job, options, retries, until_begun, supplement, role, at } = self;
 
-        let extras = PushExtras { retries, at, role, until_begun };
+        let extras = PushExtras { retries, at, role, until_begun, supplement };
         let extras = (extras != PushExtras::default()).then(|| Box::new(extras));
         Action::Push { job, size, content, options, extras }
     }
@@ -72,22 +101,35 @@ impl Push {
         extras: Option<Box<PushExtras>>,
         wall: Millis,
     ) -> Self {
-        let PushExtras { retries, at, role, until_begun } =
+        let PushExtras { retries, at, role, until_begun, supplement } =
             extras.map(|extras| *extras).unwrap_or_default();
         if let Some(at) = at {
             job.delay = at.saturating_sub(wall);
         }
-        Self { job, options, retries, until_begun, role, at }
+        Self { job, options, retries, until_begun, supplement, role, at }
     }
 
     /// Returns the smallest step that can express the push.
     pub(crate) fn into_step(self, queue: Namespace, placement: Placement) -> Step {
         // The leader has turned the two others into a delay and a replacement.
-        let Self { job, options, retries, role, at: _, until_begun: _ } = self;
+        let Self { job, options, retries, supplement, role, at: _, until_begun: _ } = self;
         let Placement { payload, lend, held } = placement;
         let retries = (retries != Retries::NONE).then(|| Box::new(retries));
+        let role = role.map(Box::new);
 
-        if let Some(role) = role.map(Box::new) {
+        if supplement != Supplement::default() {
+            Step::PushWithSupplement {
+                queue,
+                job,
+                options,
+                retries,
+                role,
+                supplement,
+                payload,
+                lend,
+                held,
+            }
+        } else if let Some(role) = role {
             Step::PushWithRole { queue, job, options, retries, role, payload, lend, held }
         } else if let Some(retries) = retries {
             Step::PushWithRetries { queue, job, options, retries, payload, lend, held }
@@ -109,6 +151,13 @@ impl Push {
     }
 }
 
+impl NewJob {
+    /// Returns the unique key that the job is going to hold. One that is added as failed holds none.
+    pub(crate) fn key_to_hold(&self) -> Option<&str> {
+        self.unique.as_deref().filter(|_| !self.has_failed())
+    }
+}
+
 impl From<NewJob> for Push {
     fn from(job: NewJob) -> Self {
         Self {
@@ -116,6 +165,7 @@ impl From<NewJob> for Push {
             options: PushOptions::default(),
             retries: Retries::NONE,
             until_begun: false,
+            supplement: Supplement::default(),
             role: None,
             at: None,
         }

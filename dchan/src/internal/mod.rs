@@ -16,6 +16,4 @@ pub use self::queues::{
 pub use crate::http::describe_batch;
 pub use crate::node_name::{check_node_name, name_with_addr, node_name};
 #[cfg(feature = "http")]
-pub use crate::parse::{
-    age, backoff, delay, duration, job_id, positive, rate, timestamp, unset_key_warning,
-};
+pub use crate::parse::{age, backoff, delay, duration, job_id, positive, rate, timestamp};

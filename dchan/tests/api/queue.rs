@@ -56,7 +56,7 @@ async fn jobs_wait_for_a_worker_and_reach_no_plain_receiver() {
         has(&queue, [0; 4]).await;
         if at == 1 {
             drop(worker);
-            // Done, so the id is free again.
+            // The id was random, so it is free again once its job is done.
             let again = queue.push("hello".into()).id(id);
             let again = again.headers(Headers::from_iter([("to", "ann")]));
             assert_eq!(again.await.unwrap(), PushOutcome::Added(id));

@@ -41,7 +41,13 @@ impl NearMiss {
     /// Returns the selections whose jobs are near misses, the closest first. Each comes with its difference.
     pub fn variations(selection: &Selection) -> Vec<(Selection, &'static str)> {
         let in_any_state = without(selection, |condition| {
-            matches!(condition, Condition::State(_) | Condition::Allows(_) | Condition::Retrying)
+            matches!(
+                condition,
+                Condition::State(_)
+                    | Condition::Allows(_)
+                    | Condition::Retrying
+                    | Condition::Scheduled
+            )
         });
         let mut variations = vec![(in_any_state.clone(), "matches in all but its state")];
 

@@ -12,7 +12,7 @@ use crate::{
     info::{
         exported::ExportedJob,
         file_filter::{FileFilter, FiledJob},
-        selection::{Selection, is_retry},
+        selection::Selection,
     },
     leader::describe_for_export,
     state::{Job, Phase, State, raft_time},
@@ -144,18 +144,18 @@ impl StoppedQueues {
         } else {
             job.phase.idle_state()
         };
-        let failed_at = if job.phase == Phase::Failed { job.time } else { now };
-
-        let described = describe_for_export(state, number, job, shown, now);
-        let policy = state.retry_policy(number, job);
-        let is_retrying = described.reason.is_some()
-            && is_retry(&policy, described.attempts, Some(job.loans()), described.due_in);
+        let failed_for = if job.phase == Phase::Failed {
+            state.jobs().failed_for(number, job, now)
+        } else {
+            0
+        };
 
         FiledJob {
-            job: described,
+            job: describe_for_export(state, number, job, shown, now),
             retries: state.jobs().retries(number).clone(),
-            failed_for: Duration::from_millis(now.saturating_sub(failed_at)),
-            is_retrying,
+            background: state.jobs().background(number, job),
+            failed_for: Duration::from_millis(failed_for),
+            is_retrying: state.is_retrying(number, job, now),
         }
     }
 }

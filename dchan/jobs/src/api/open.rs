@@ -154,8 +154,9 @@ impl<T> OpenJobs<T> {
     /// Bounds the number of unfinished jobs, and `None` removes the bound. By default, a queue has none.
     ///
     /// A push beyond it fails with [`PushError::Full`](crate::PushError::Full), unless it is a duplicate or replaces a
-    /// job, and a schedule skips its tick. Delayed, running and failed jobs count too, so a bound does not suit a queue
-    /// whose jobs push to the same queue. No job is removed if the queue has more already.
+    /// job, and a schedule skips its tick. Delayed and running jobs count too, so a bound does not suit a queue whose jobs
+    /// push to the same queue. Failed jobs do not count, and can be retried beyond the bound. No job is removed if the queue
+    /// has more already.
     #[doc(alias = "capacity", alias = "max_length")]
     pub fn at_most(mut self, jobs: impl Into<Option<u64>>) -> Self {
         self.opening.bound = BoundChange::Set(jobs.into());

@@ -13,7 +13,7 @@ use crate::{
     client::ClientError,
     entry::{Event, Millis, PushOptions, millis},
     node::replicated::Replicated,
-    options::{topic::check_topic, warnings},
+    options::{doubtful::check_id, topic::check_topic, warnings},
 };
 
 /// A name under which events go to all queues that [subscribe](crate::OpenJobs::subscribe) to it. Returned by `Node::topic`.
@@ -37,7 +37,7 @@ pub struct Publish<T> {
     value: T,
     id: Option<JobId>,
     delay: Millis,
-    remember: Millis,
+    remember: Option<Duration>,
     options: PushOptions,
     headers: Headers,
     waits_for_room: bool,
@@ -83,7 +83,7 @@ impl<T> Topic<T> {
             value: event,
             id: None,
             delay: 0,
-            remember: 0,
+            remember: None,
             options: PushOptions::default(),
             headers: Headers::default(),
             waits_for_room: false,
@@ -94,16 +94,16 @@ impl<T> Topic<T> {
 impl<T> Publish<T> {
     /// Gives the jobs the id `id.child(topic)`, so that events of different topics can have the same `id`.
     ///
-    /// A queue that knows that id gets no further job, and the others get theirs. Together with
-    /// [`remember`](Self::remember), this makes the publish safe to repeat.
+    /// This makes the publish safe to repeat: a queue that [knows that id](crate::ReplicatedPush::id) gets no further job,
+    /// and the others get theirs.
     pub fn id(mut self, id: JobId) -> Self {
-        self.id = Some(id.child(self.topic.name.as_str()));
+        self.id = Some(id);
         self
     }
 
     /// Has each queue [remember](crate::ReplicatedPush::remember) the id for this long after its job is over.
     pub fn remember(mut self, time: Duration) -> Self {
-        self.remember = millis(time);
+        self.remember = Some(time);
         self
     }
 
@@ -153,7 +153,7 @@ impl<T: Serialize + Send + 'static> IntoFuture for Publish<T> {
         let Self { topic, value, id, delay, remember, options, mut headers, waits_for_room } = self;
         Box::pin(async move {
             let client = topic.replicated.client();
-            if remember > 0 && id.is_none() {
+            if remember.is_some_and(|time| !time.is_zero()) && id.is_none() {
                 client.warn(topic.name(), warnings::REMEMBERS_RANDOM_ID);
             }
             headers.check().map_err(PushError::Headers)?;
@@ -164,12 +164,21 @@ impl<T: Serialize + Send + 'static> IntoFuture for Publish<T> {
                     return Err(PushError::Encode { job: value, reason: error.to_string() });
                 }
             };
-            let id = id.unwrap_or_else(|| JobId(environment::unique_id()));
-            let event = Event { id, delay, remember, options };
+            if let Some(Err(reason)) = id.map(|id| check_id("the id", id)) {
+                return Err(PushError::Refused { job: value, reason });
+            }
+
+            let has_chosen_id = id.is_some() && remember.is_none();
+            let id = match id {
+                Some(id) => id.child(topic.name.as_str()),
+                None => JobId(environment::unique_id()),
+            };
+            let event = Event { id, delay, remember: remember.map_or(0, millis), options };
 
             let span = begin_publishing(topic.name(), id, &mut headers);
-            let published =
-                client.publish(topic.name(), event, headers, message, waits_for_room).await;
+            let published = client
+                .publish(topic.name(), event, has_chosen_id, headers, message, waits_for_room)
+                .await;
             span.end(published.as_ref().err().map(ClientError::kind));
 
             published.map_err(|error| error.for_push(value))

@@ -49,8 +49,3 @@ impl WallClock {
         }
     }
 }
-
-/// Returns how long it is until `time` by this node's clock, or zero if that has passed.
-pub fn delay_until(time: SystemTime) -> Duration {
-    time.duration_since(environment::wall_clock()).unwrap_or_default()
-}

@@ -223,6 +223,7 @@ impl Push {
         // A job counts up to 255 attempts by itself, and its retry options have the rest.
         let overflow = attempts.saturating_sub(u8::MAX.into());
         push.retries = Retries { overflow, ..job.retries };
+        push.supplement.background = job.background;
 
         let topic = job.topic.as_deref().map(Namespace::new).transpose();
         let topic = topic

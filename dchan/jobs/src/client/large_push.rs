@@ -13,6 +13,7 @@ use super::{
 };
 use crate::{
     entry::{NewJob, Outcome, Upload},
+    options::doubtful::NEVER_DUE,
     protocol::{Action, PARTS_OF_PROBE},
     view::budget::JOB_WITHIN_BASE,
 };
@@ -64,7 +65,7 @@ async fn attempt(
         turn.wait().await;
     }
     if list::has_stopped() {
-        return Err(list::skipped());
+        return Err(ClientError::Skipped);
     }
     if needs_probe {
         let probed = if waits_for_room {
@@ -77,6 +78,9 @@ async fn attempt(
             Ok(Outcome::PartsMissing | Outcome::OutOfTurn) => {}
             Ok(Outcome::TooLarge { limit }) if !waits_for_room => {
                 return Err(fail(ClientError::TooLarge { size: *size, limit }));
+            }
+            Ok(Outcome::NeverDue) if !waits_for_room => {
+                return Err(fail(ClientError::Refused(NEVER_DUE.into())));
             }
             Ok(outcome) => return Ok(outcome),
             Err(error) => return Err(fail(error)),
@@ -100,7 +104,7 @@ async fn attempt(
     };
     *client.last_upload.lock() = (result == Ok(Outcome::Added)).then(|| queue.clone());
 
-    if result == Err(list::skipped()) {
+    if result == Err(ClientError::Skipped) {
         // This usually meets the refusal that has stopped the list. If it does not arrive, the parts expire.
         let _has_dropped_parts = send_probe(client, queue, probe).await;
     }
@@ -128,7 +132,7 @@ fn as_not_stored(error: ClientError) -> ClientError {
 /// Stops the list of a job that is not submitted, and returns the error of that job.
 fn fail(error: ClientError) -> ClientError {
     if list::has_stopped() {
-        return list::skipped();
+        return ClientError::Skipped;
     }
 
     list::stop_list();

@@ -16,11 +16,6 @@ use std::{
 use parking_lot::Mutex;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use super::ClientError;
-
-/// The reason with which a skipped command fails.
-pub(crate) const SKIPPED: &str = "it was not added, because an earlier one of its list has failed";
-
 /// How many jobs of a list are uploaded at a time. Those behind a refused one are uploaded in vain.
 const MAX_UPLOADS: usize = 4;
 
@@ -76,11 +71,6 @@ pub fn stop_list() {
 /// Returns whether the running future has a list that is stopped.
 pub fn has_stopped() -> bool {
     List::current().is_some_and(|list| list.is_stopped())
-}
-
-/// Returns the error of a command that is skipped.
-pub(super) fn skipped() -> ClientError {
-    ClientError::Refused(SKIPPED.into())
 }
 
 impl List {

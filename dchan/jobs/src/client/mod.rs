@@ -20,7 +20,7 @@ mod session;
 mod topics;
 mod window;
 
-use std::{future::ready, sync::Arc, time::Duration};
+use std::{future::ready, sync::Arc};
 
 use bytes::Bytes;
 use dchan_core::{
@@ -42,10 +42,11 @@ use crate::{
     JobState, PushOutcome, QueueChange, QueueError, QueueJob, QueueStatus, ScheduleStatus,
     base::content::{self, PART_LEN},
     entry::{Cursor, JobNumber, Millis, Origin, Outcome, Recurring, Settings, Upload},
+    error::SKIPPED,
     info::status::{JobEnd, JobStatus},
     options::{
+        doubtful::NEVER_DUE,
         limits::{Limits, Rate},
-        warnings,
     },
     protocol::{
         Action, Answer, ContentPart, LeaseRequest, MAX_SUBSCRIBERS, MAX_TEXT_LEN, Query, Request,
@@ -112,6 +113,15 @@ pub enum ClientError {
     TooLarge { size: u64, limit: u64 },
     #[error("{0}")]
     Refused(String),
+    /// The command was not sent, because its [list](list::as_list) has stopped.
+    #[error("{SKIPPED}")]
+    Skipped,
+    /// Nothing has changed, because it is unclear [which delayed jobs](scan::Scan::check_run_now) are to run now.
+    #[error(
+        "the selection has jobs that wait for a retry, and jobs that are scheduled for later: add `retrying` or \
+         `scheduled` to say which are to run now"
+    )]
+    MixedDelays,
 }
 
 impl Client {
@@ -187,7 +197,7 @@ impl Client {
         let id = push.job.id;
         let size = (message.schema.len() + message.value.len()) as u64;
 
-        if let Err(error) = self.check_push(queue, &push, size) {
+        if let Err(error) = self.check_push(&push, size) {
             return Either::Left(ready(Err(error)));
         }
 
@@ -241,8 +251,8 @@ impl Client {
         }
     }
 
-    /// Refuses a push that is invalid, and warns of options that can hardly be meant.
-    fn check_push(&self, queue: &Namespace, push: &Push, size: u64) -> Result<(), ClientError> {
+    /// Refuses a push that is invalid, or can only lose its job.
+    fn check_push(&self, push: &Push, size: u64) -> Result<(), ClientError> {
         let Push { job, options, .. } = push;
 
         let limit = QueueHost(&self.node).max_message();
@@ -255,17 +265,7 @@ impl Client {
             return Err(ClientError::Refused(reason));
         }
         options.check(job).map_err(ClientError::Refused)?;
-
-        // An imported or moved job has what is left of its delay and its expiry, which no caller has chosen.
-        if job.past.is_none() {
-            let delay = Duration::from_millis(job.delay);
-            let expiry = options.expires_in.map(Duration::from_millis);
-            for warning in warnings::push_warnings(job.unique.as_deref(), delay, expiry) {
-                self.warn(queue, warning);
-            }
-        }
-
-        Ok(())
+        push.check_doubtful().map_err(ClientError::Refused)
     }
 
     /// Turns the outcomes that mean a failed push into errors, and warns if a handler has pushed its own job.
@@ -285,8 +285,10 @@ impl Client {
                 }
                 Ok(outcome)
             }
+            Outcome::NeverDue => Err(ClientError::Refused(NEVER_DUE.into())),
             Outcome::BatchEnded => Err(ClientError::Refused(
-                "the batch has ended, and takes no further jobs. To repeat a push, give it an id and remember that".into(),
+                "the batch has ended, and takes no further jobs. To repeat a push, give it an id"
+                    .into(),
             )),
             Outcome::PartsMissing => Err(ClientError::NoQuorum(
                 "the founders have dropped the first parts of the job, as its push came too late"
@@ -508,7 +510,7 @@ impl Client {
         // The semaphore is never closed.
         let _permit = self.parts.acquire().await;
         if list::has_stopped() {
-            return Err(list::skipped());
+            return Err(ClientError::Skipped);
         }
 
         match self.ask(part).await? {
@@ -761,7 +763,7 @@ impl ClientError {
             Self::Full(_) => "Disk",
             Self::AtBound(_) => "Full",
             Self::TooLarge { .. } => "TooLarge",
-            Self::Unable(_) | Self::Refused(_) => "Refused",
+            Self::Unable(_) | Self::Refused(_) | Self::Skipped | Self::MixedDelays => "Refused",
         }
     }
 

@@ -81,7 +81,7 @@ impl<'a> OrderedPusher<'a> {
         let size = (message.schema.len() + message.value.len()) as u64;
 
         headers.check().map_err(|error| error.to_string())?;
-        let checked = self.client.check_push(destination.name(), &push, size);
+        let checked = self.client.check_push(&push, size);
         checked.map_err(|error| error.to_string())?;
 
         let content = content::encode(headers, message);
@@ -89,9 +89,10 @@ impl<'a> OrderedPusher<'a> {
             Destination::Queue(_) => push.into_action(size, content),
             Destination::Topic(topic) => {
                 check_topic(topic.as_str())?;
+                let has_chosen_id = push.supplement.has_chosen_id;
                 let event = push.into_event(topic)?;
                 self.client.check_event_size(size).map_err(|error| error.to_string())?;
-                Action::Publish { event, size, content }
+                Action::Publish { event, has_chosen_id, size, content }
             }
         };
 

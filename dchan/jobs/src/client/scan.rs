@@ -17,8 +17,8 @@ use crate::{
         exported::ExportedJob,
         listed::JobView,
         selection::{
-            Bookmark, Change, Condition, Match, PageChange, PageRequest, Purpose, Selection, Start,
-            WaitingFollowUp,
+            Bookmark, Change, Condition, Details, Match, PageChange, PageRequest, Purpose,
+            Selection, Start, WaitingFollowUp,
         },
         text_search::TextSearch,
     },
@@ -135,7 +135,8 @@ impl<'a> Scan<'a> {
         let mut jobs = Vec::new();
         for mut job in self.next_page(Purpose::Export, usize::MAX).await? {
             let details = job.details.take().ok_or_else(ClientError::unexpected)?;
-            let read = match details.content {
+            let Details { view, retries, background, content } = *details;
+            let read = match content {
                 Some(content) => Ok(Some(content)),
                 None => self.read(&job).await,
             };
@@ -149,12 +150,39 @@ impl<'a> Scan<'a> {
 
             jobs.push(match decoded {
                 Ok((headers, message)) => {
-                    Ok(ExportedJob::new(details.view.job, details.retries, headers, message))
+                    Ok(ExportedJob::new(view.job, retries, background, headers, message))
                 }
                 Err(error) => Err((job.id, error)),
             });
         }
         Ok(jobs)
+    }
+
+    /// Fails with [`ClientError::MixedDelays`] if the selection has retrying and scheduled jobs, and does not say which of
+    /// them are to [run now](Change::RunNow). After an outage, an operator means the retries, and not next month's jobs.
+    ///
+    /// Call it before the first page. It begins the scan, so that no job which is delayed later can make it a mix.
+    pub async fn check_run_now(&mut self) -> Result<(), ClientError> {
+        if self.selection.names_kind_of_delay() {
+            return Ok(());
+        }
+
+        if self.has_any(Condition::Retrying).await? && self.has_any(Condition::Scheduled).await? {
+            return Err(ClientError::MixedDelays);
+        }
+        Ok(())
+    }
+
+    /// Returns whether any match fulfils a further condition. The scan begins, but stays where it is.
+    async fn has_any(&mut self, condition: Condition) -> Result<bool, ClientError> {
+        let mut probe = Self::new(self.client, self.selection.clone().and(condition)).at_most(1);
+        probe.start = self.start;
+        while !probe.is_over() {
+            probe.count_next().await?;
+        }
+
+        self.start = probe.start;
+        Ok(probe.progress.matched > 0)
     }
 
     /// Changes the next matches that [allow](Condition::Allows) it. Only after `Unconfirmed` may more jobs have changed than
@@ -163,6 +191,10 @@ impl<'a> Scan<'a> {
         let allows = Condition::Allows(change);
         if !self.selection.conditions.contains(&allows) {
             self.selection.conditions.push(allows);
+        }
+
+        if change == Change::RunNow && self.next == 0 {
+            self.check_run_now().await?;
         }
 
         let session = &self.client.session;

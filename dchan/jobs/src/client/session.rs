@@ -28,7 +28,7 @@ use self::room::{Lines, Patience, Place};
 use super::{
     ClientError,
     leader_search::{Attempts, LeaderSearch},
-    list::{self, List},
+    list::List,
     window::Window,
 };
 use crate::{
@@ -133,6 +133,7 @@ impl Caller {
             Err(_)
                 | Ok(Outcome::PartsMissing
                     | Outcome::TooLarge { .. }
+                    | Outcome::NeverDue
                     | Outcome::TooManyQueues
                     | Outcome::TooManySubscribers)
         );
@@ -158,7 +159,7 @@ impl Waiting {
         {
             // A caller that drops its future withdraws a command that is not sent yet.
             if caller.has_left() {
-                caller.answer(Err(list::skipped()));
+                caller.answer(Err(ClientError::Skipped));
                 continue;
             }
             if let Some(place) = caller.place()
@@ -415,7 +416,7 @@ impl Session {
     ) {
         // `OK` is the outcome of the stand-in for a skipped command.
         if matches!(result, Err(_) | Ok(Outcome::OK)) && caller.is_skipped() {
-            return caller.answer(Err(list::skipped()));
+            return caller.answer(Err(ClientError::Skipped));
         }
 
         if let Some(place) = caller.place() {

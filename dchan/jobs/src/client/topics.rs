@@ -65,6 +65,7 @@ impl Client {
         &'a self,
         topic: &'a Namespace,
         event: Event,
+        has_chosen_id: bool,
         headers: Headers,
         message: StoredMessage,
         waits_for_room: bool,
@@ -73,10 +74,10 @@ impl Client {
             let id = event.id;
             let size = (message.schema.len() + message.value.len()) as u64;
             self.check_event_size(size)?;
-            self.check_push(topic, &Push::from(&event), size)?;
+            self.check_push(&Push::from(&event), size)?;
 
             let content = content::encode(&headers, &message);
-            let publish = Action::Publish { event, size, content };
+            let publish = Action::Publish { event, has_chosen_id, size, content };
             let outcome = if waits_for_room {
                 self.submit_waiting(topic, publish, false).await?
             } else {

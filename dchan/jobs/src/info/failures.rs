@@ -4,7 +4,7 @@
 
 use std::{cmp::Reverse, sync::Arc};
 
-use dchan_core::internal::{environment, retry::Cause};
+use dchan_core::internal::environment;
 use dchan_report::internal::{QueueReport, ReasonCounter, ReasonGroup, group_reasons};
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -125,7 +125,7 @@ impl ReasonCache {
 
     /// Notes in the `report` the most frequent reason among all delayed jobs, for which a queue has a second cache. Blocks.
     ///
-    /// `read` returns a page of these jobs. Those that have never failed have an empty reason.
+    /// `read` returns a page of these jobs. Those that are not to be counted have an empty reason.
     pub(crate) fn add_retried(
         &self,
         report: &mut QueueReport,
@@ -152,13 +152,7 @@ impl ReasonCache {
             report.retried_age = count.began.elapsed().as_secs_f64();
         }
 
-        // A crash loop explains the jobs that it has lost, which must not hide those with another reason.
-        let is_explained =
-            |reason: &str| report.crash_loop.is_some() && Cause::of(reason).is_loss();
-        let retried = count
-            .rows
-            .iter()
-            .filter(|row| !row.reason.is_empty() && !is_explained(&row.reason));
+        let retried = count.rows.iter().filter(|row| !row.reason.is_empty());
         let largest = retried.min_by_key(|row| Reverse(row.count));
         report.retried = largest.map(|row| (row.reason.clone(), row.count));
     }

@@ -107,6 +107,7 @@ fn failed_reports(
                 id: job.id,
                 text: text(job),
                 attempts: job.attempts,
+                cause: job.cause,
                 age: age(job.pushed_at),
             });
         }

@@ -21,7 +21,7 @@ use std::{
 use dchan_core::{JobCounts, JobId, Namespace};
 use serde::{Deserialize, Serialize};
 
-use crate::Priority;
+use crate::{Priority, entry::JobCause};
 
 /// Whether a push added its job or was deduplicated.
 ///
@@ -36,8 +36,7 @@ pub enum PushOutcome {
     Known {
         /// The id of the existing job.
         id: JobId,
-        /// The state of the existing job. `None` if it is over, as when only its id is
-        /// [remembered](crate::ReplicatedPush::remember).
+        /// The state of the existing job. `None` if it is over, and only its [id](crate::ReplicatedPush::id) is remembered.
         state: Option<JobState>,
     },
 }
@@ -61,7 +60,8 @@ pub enum JobState {
     Delayed,
     /// A worker has the job.
     Running,
-    /// The job has used all its attempts, or was refused. It stays in the queue until it is retried or discarded.
+    /// The job has used all its attempts, was refused, or follows an incomplete batch. It stays in the queue until it is
+    /// retried or discarded.
     Failed,
 }
 
@@ -89,6 +89,9 @@ pub struct QueueJob {
     pub due_in: Duration,
     /// The reason why the last attempt failed.
     pub reason: Option<String>,
+    /// What kind of failure the reason tells of.
+    #[doc(hidden)]
+    pub cause: Option<JobCause>,
     /// The [unique key](crate::ReplicatedPush::unique) of the job.
     pub unique: Option<String>,
     /// The sequence number of the job, in push order.
@@ -120,6 +123,7 @@ impl QueueJob {
             pushed_at,
             due_in: Duration::ZERO,
             reason: None,
+            cause: None,
             unique: None,
             number,
             priority: Priority::Normal,
@@ -181,7 +185,8 @@ pub struct RestoreStatus {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum QueueChange {
-    /// Retries this job immediately, and resets its attempt count. `None` retries all failed jobs.
+    /// Retries this job immediately, and resets its attempt count. `None` retries all failed jobs, except for the
+    /// follow-ups of incomplete batches.
     Retry(Option<JobId>),
     /// Removes this job. `None` removes all failed jobs.
     Discard(Option<JobId>),

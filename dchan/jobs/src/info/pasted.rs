@@ -109,20 +109,58 @@ pub(super) fn compact_json(text: &str) -> Option<String> {
         return None;
     }
 
-    let mut compact = String::new();
+    let kept = json_chars(text).filter(|it| it.is_in_string || !it.char.is_whitespace());
+    Some(kept.map(|it| it.char).collect())
+}
+
+/// Returns JSON as the dashboard indents it, with one space for each line break and its indent.
+pub(super) fn spaced_json(json: &str) -> String {
+    let mut spaced = String::with_capacity(2 * json.len());
+    let mut flat_until = 0;
+    for JsonChar { char, position, is_in_string } in json_chars(json) {
+        if !is_in_string && let Some(len) = flat_len(&json[position..]) {
+            flat_until = position + len;
+        }
+
+        match char {
+            _ if is_in_string || position < flat_until => spaced.push(char),
+            '{' | '[' | ',' | ':' => spaced.extend([char, ' ']),
+            '}' | ']' => spaced.extend([' ', char]),
+            _ if char.is_whitespace() => {}
+            _ => spaced.push(char),
+        }
+    }
+    on_one_line(&spaced)
+}
+
+/// Returns the length of an empty object or a list of bytes at the start of a text. These are not indented.
+fn flat_len(json: &str) -> Option<usize> {
+    if json.starts_with("{}") {
+        return Some(2);
+    }
+
+    let items = json.strip_prefix('[')?;
+    let rest = items.trim_start_matches(|char: char| char.is_ascii_digit() || char == ',');
+    Some(json.len() - rest.strip_prefix(']')?.len())
+}
+
+struct JsonChar {
+    char: char,
+    position: usize,
+    is_in_string: bool,
+}
+
+/// Iterates over a part of JSON that begins outside of any string.
+fn json_chars(json: &str) -> impl Iterator<Item = JsonChar> {
     let mut is_in_string = false;
     let mut is_escaped = false;
-    for char in text.chars() {
+    json.char_indices().map(move |(position, char)| {
         if char == '"' && !is_escaped {
             is_in_string = !is_in_string;
         }
         is_escaped = char == '\\' && !is_escaped;
-
-        if is_in_string || !char.is_whitespace() {
-            compact.push(char);
-        }
-    }
-    Some(compact)
+        JsonChar { char, position, is_in_string }
+    })
 }
 
 /// Reads what follows a backslash. Returns the character, and the rest of the text.
@@ -147,7 +185,7 @@ fn read_escape(text: &str, quotes: Quotes) -> Option<(char, &str)> {
 }
 
 /// Replaces each run of white space by one space.
-fn on_one_line(text: &str) -> String {
+pub(super) fn on_one_line(text: &str) -> String {
     let mut line = String::with_capacity(text.len());
     for char in text.chars() {
         if !char.is_whitespace() {
@@ -211,5 +249,12 @@ mod tests {
         let indented = "{\n  \"to\": \"a \\\" b\",\n  \"n\": 7";
         assert_eq!(compact_json(indented).unwrap(), r#"{"to":"a \" b","n":7"#);
         assert_eq!(compact_json("[urgent] mail"), None);
+    }
+
+    #[test]
+    fn json_is_spaced_between_its_tokens_only() {
+        let json = r#"{"to":"a,b:[1]","bytes":[1,2],"none":{},"list" : [-1,"x"]}"#;
+        let spaced = r#"{ "to": "a,b:[1]", "bytes": [1,2], "none": {}, "list": [ -1, "x" ] }"#;
+        assert_eq!(spaced_json(json), spaced);
     }
 }

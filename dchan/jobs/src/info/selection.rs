@@ -3,7 +3,7 @@
 use std::{fmt, str::FromStr, time::Duration};
 
 use bytes::Bytes;
-use dchan_core::{JobId, Namespace, internal::retry::RetryPolicy};
+use dchan_core::{JobId, Namespace};
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -11,7 +11,7 @@ use super::{
     pasted::{reason_has, resembles},
     short_id::ShortId,
 };
-use crate::{JobState, base::millis::Millis, options::retry::Retries};
+use crate::{JobState, base::millis::Millis, entry::Background, options::retry::Retries};
 
 const MAX_CONDITIONS: usize = 16;
 /// The maximum length of the text of a condition, in bytes.
@@ -29,7 +29,7 @@ pub struct Selection {
 /// What must hold for a job to be selected.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Condition {
-    /// It is in this state. Unless it is delayed, it must have been so since the scan began.
+    /// It has been in this state since the scan began.
     State(JobState),
     /// It is in this group.
     Group(String),
@@ -39,7 +39,8 @@ pub enum Condition {
     Contains(String),
     /// It is a member of this batch.
     Batch(JobId),
-    /// It had at least this age when the scan began.
+    /// It had at least this age when the scan began. The age of a failed job counts from its failure, and that of any
+    /// other from its push.
     OlderThan(Duration),
     /// It had less than this age when the scan began.
     NewerThan(Duration),
@@ -56,7 +57,7 @@ pub enum Condition {
     Allows(Change),
     /// It had been failed for at least this long when the scan began.
     FailedFor(Duration),
-    /// It is delayed, and waits for the attempt after a failed one.
+    /// It is delayed after a failed attempt, or because no worker could decode it.
     Retrying,
     /// It is delayed until a time that its producer has chosen, or its worker by a snooze.
     Scheduled,
@@ -93,9 +94,14 @@ pub enum Change {
 pub(crate) struct Start {
     /// The jobs from this number on were pushed later.
     pub(crate) end: u64,
+    /// The Raft time of the last entry that was applied. An entry that was in flight is older than `raft_time`, but
+    /// the scan may not have seen its changes.
+    pub(crate) states_until: Millis,
     pub(crate) raft_time: Millis,
     /// In seconds since 1970.
     pub(crate) wall: u64,
+    /// The scan [repeats](Bookmark::rewound) an earlier one.
+    pub(crate) is_repeat: bool,
 }
 
 /// Where a scan goes on. Its text form lets a web page continue a scan with a later request.
@@ -153,11 +159,12 @@ pub(crate) struct Match {
 pub(crate) struct Details {
     pub(crate) view: JobView,
     pub(crate) retries: Retries,
+    pub(crate) background: Background,
     /// Set only for an export.
     pub(crate) content: Option<Bytes>,
 }
 
-/// A follow-up that waits for a selected job, and begins if all members of its batch are removed.
+/// A follow-up that waits for a selected job.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WaitingFollowUp {
     /// The batch for which it waits.
@@ -166,6 +173,8 @@ pub struct WaitingFollowUp {
     pub queue: Namespace,
     /// The id of the follow-up.
     pub id: JobId,
+    /// Whether it begins although members of its batch are removed. Otherwise it then fails.
+    pub even_if_incomplete: bool,
 }
 
 /// Changes those of the matches of one page that still match.
@@ -202,10 +211,15 @@ impl Selection {
         }
 
         self.check_ages()?;
+        if self.conditions.contains(&Condition::Retrying)
+            && self.conditions.contains(&Condition::Scheduled)
+        {
+            return Err("no job can be both retrying and scheduled".into());
+        }
         if self.states().is_empty() {
             return Err(format!(
-                "no job can be in such a state: {self}. Retries are for failed jobs, retrying jobs are delayed, and only a \
-                 cancellation stops running ones"
+                "no job can be in such a state: {self}. Retries are for failed jobs, retrying and scheduled jobs are delayed, \
+                 and only a cancellation stops running ones"
             ));
         }
         Ok(())
@@ -244,16 +258,23 @@ impl Selection {
         states
     }
 
-    /// Returns whether the selection asks for a reason. A snooze keeps the reason of an earlier failure, so such a selection
-    /// runs only the jobs that are [retrying](Condition::Retrying).
-    pub(crate) fn has_reason(&self) -> bool {
+    /// Returns whether [`Change::RunNow`] is only for the jobs that are [retrying](Condition::Retrying). A reason says so
+    /// too, because a scheduled job has one only if it has snoozed after an earlier failure.
+    pub(crate) fn runs_only_retries(&self) -> bool {
         let mut conditions = self.conditions.iter();
-        conditions.any(|it| matches!(it, Condition::Reason(_)))
+        let asks_for_retries =
+            conditions.any(|it| matches!(it, Condition::Reason(_) | Condition::Retrying));
+        asks_for_retries && !self.conditions.contains(&Condition::Scheduled)
+    }
+
+    /// Returns whether the selection says which kind of delayed jobs [`Change::RunNow`] is for.
+    pub(crate) fn names_kind_of_delay(&self) -> bool {
+        self.runs_only_retries() || self.conditions.contains(&Condition::Scheduled)
     }
 
     /// Returns the scheduled jobs that [`Change::RunNow`] leaves alone although all else matches, if it leaves any alone.
     pub fn spared_by_run_now(&self) -> Option<Self> {
-        if !self.has_reason() && !self.conditions.contains(&Condition::Retrying) {
+        if !self.runs_only_retries() {
             return None;
         }
 
@@ -356,34 +377,16 @@ impl fmt::Display for Condition {
     }
 }
 
-/// Returns whether a delayed job that has a reason is [retrying](Condition::Retrying). `loans` is `None` if it is unknown how
-/// often the job was lent.
-///
-/// A snooze keeps the old reason and stores only a time, so the state does not say. But it takes a loan that is no attempt.
-/// Loans are also lost in other ways, so a job counts too if its delay can be a backoff. A short snooze passes for one.
-pub(crate) fn is_retry(
-    policy: &RetryPolicy,
-    attempts: u32,
-    loans: Option<u32>,
-    due_in: Duration,
-) -> bool {
-    let has_never_snoozed = attempts > 0 && loans == Some(attempts);
-
-    // Jitter adds up to a quarter, and the due time is rounded up.
-    let backoff = policy.backoff.after(attempts);
-    let longest = backoff.saturating_add(backoff / 4 + Duration::from_millis(1));
-    has_never_snoozed || due_in <= longest
-}
-
 impl Bookmark {
-    /// Returns the beginning of the same scan. A change from there spares the jobs that were pushed or have failed since.
+    /// Returns the beginning of a repeat of the same scan. That matches no job which the scan has not matched, so a change
+    /// from there takes only jobs that a person has seen counted.
     pub fn rewound(self) -> Self {
-        Self { next: 0, ..self }
+        Self { start: Start { is_repeat: true, ..self.start }, next: 0 }
     }
 
     /// Lets a scan also match the jobs that have got into a state since it began. Later pushes stay out.
     pub fn with_later_states(self) -> Self {
-        Self { start: Start { raft_time: Millis::MAX, ..self.start }, ..self }
+        Self { start: Start { states_until: Millis::MAX, ..self.start }, ..self }
     }
 
     pub(crate) fn is_at_end(&self) -> bool {
@@ -393,8 +396,8 @@ impl Bookmark {
 
 impl fmt::Display for Bookmark {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Start { end, raft_time, wall } = self.start;
-        write!(f, "{}-{end}-{raft_time}-{wall}", self.next)
+        let Start { end, states_until, raft_time, wall, is_repeat } = self.start;
+        write!(f, "{}-{end}-{states_until}-{raft_time}-{wall}-{}", self.next, u8::from(is_repeat))
     }
 }
 
@@ -403,11 +406,12 @@ impl FromStr for Bookmark {
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let numbers: Result<Vec<u64>, _> = text.split('-').map(str::parse).collect();
-        match numbers.as_deref() {
-            Ok(&[next, end, raft_time, wall]) => {
-                Ok(Self { start: Start { end, raft_time, wall }, next })
-            }
-            _ => Err("expected the position that an earlier answer has given"),
-        }
+        let Ok(&[next, end, states_until, raft_time, wall, repeat @ (0 | 1)]) = numbers.as_deref()
+        else {
+            return Err("expected the position that an earlier answer has given");
+        };
+
+        let start = Start { end, states_until, raft_time, wall, is_repeat: repeat == 1 };
+        Ok(Self { start, next })
     }
 }

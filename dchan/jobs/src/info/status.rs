@@ -18,7 +18,8 @@ pub enum JobStatus {
     Delayed,
     /// A worker has the job.
     Running,
-    /// The job has used all its attempts, or was refused. It stays in the queue until it is retried or discarded.
+    /// The job has used all its attempts, was refused, or follows an incomplete batch. It stays in the queue until it is
+    /// retried or discarded.
     Failed,
     /// A worker has completed the job.
     Done,
@@ -37,7 +38,7 @@ pub enum JobStatus {
 pub enum JobEnd {
     /// A worker has completed the job.
     Done,
-    /// The job has used all its attempts, or was refused, for this reason.
+    /// The job has failed for good, for this reason.
     Failed(String),
     /// The job was cancelled, discarded or replaced.
     Cancelled,

@@ -9,7 +9,7 @@ use serde::{Deserialize, Deserializer};
 
 use super::{
     excerpt::EXCERPT_CHARS,
-    pasted::{Quotes, compact_json, resembles, uncut, unescape},
+    pasted::{Quotes, compact_json, on_one_line, resembles, spaced_json, uncut, unescape},
     selection::{Condition, Field, Selection},
 };
 use crate::base::content;
@@ -35,6 +35,15 @@ struct Needle {
     readings: Vec<Reading>,
     /// The text without its escapes, if it has any.
     unescaped: Option<String>,
+    /// The readings that have white space, which a view or a text field may have changed.
+    loose: Vec<LooseReading>,
+}
+
+/// A reading in which each run of white space is one space, and stands for any other run.
+struct LooseReading {
+    reading: Reading,
+    /// Its longest run of letters and digits. A content without that need not be reshaped for a comparison.
+    anchor: String,
 }
 
 struct Reading {
@@ -130,7 +139,15 @@ impl Needle {
         }
 
         let has_escapes = labelled.is_none() && unescaped != whole;
-        Self { readings, unescaped: has_escapes.then_some(unescaped) }
+        let mut loose = Vec::new();
+        if labelled.is_none() && whole.contains(char::is_whitespace) {
+            loose.extend(LooseReading::new(whole));
+            if has_escapes {
+                loose.extend(LooseReading::new(&unescaped));
+            }
+        }
+
+        Self { readings, unescaped: has_escapes.then_some(unescaped), loose }
     }
 
     /// Returns an excerpt around a match. `text` is the content.
@@ -153,6 +170,10 @@ impl Needle {
             }
         }
 
+        if let Some(found) = self.loose.iter().find_map(|loose| loose.find(text, is_json)) {
+            return Some(found);
+        }
+
         // Not all views double a backslash. The content's own ones are then read as escapes on both sides.
         let needle = self.unescaped.as_ref().filter(|_| !is_json && text.contains('\\'))?;
         find_in(&unescape(text, Quotes::Kept), needle)
@@ -162,6 +183,38 @@ impl Needle {
 impl Reading {
     fn new(plain: String, is_beside: bool) -> Self {
         Self { in_json: escape_invisible(&plain), plain, is_beside }
+    }
+}
+
+impl LooseReading {
+    /// Returns `None` for a text of only white space, which would match nearly any job.
+    fn new(text: &str) -> Option<Self> {
+        if text.trim().is_empty() {
+            return None;
+        }
+
+        let words = text.split(|char: char| !char.is_alphanumeric());
+        let anchor = words.max_by_key(|word| word.len()).unwrap_or_default().into();
+        Some(Self { reading: Reading::new(on_one_line(text), false), anchor })
+    }
+
+    /// Returns an excerpt around a match. `text` is the content.
+    fn find(&self, text: &str, is_json: bool) -> Option<String> {
+        let Reading { plain, in_json, .. } = &self.reading;
+        let needle = if is_json { in_json } else { plain };
+
+        if !text.contains(&self.anchor) {
+            return None;
+        }
+        if let Some(found) = find_in(&on_one_line(text), needle) {
+            return Some(found);
+        }
+
+        // A text that is JSON is indented too.
+        if !text.trim_start().starts_with(['{', '[']) {
+            return None;
+        }
+        find_in(&spaced_json(text), needle)
     }
 }
 

@@ -10,12 +10,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use dchan_core::Namespace;
 
-use super::{
-    capacity::{Capacity, Resources},
-    losses,
-};
+use super::capacity::{Capacity, Resources};
 use crate::{
-    entry::{JobNumber, NewJob, Role},
+    entry::{JobCause, JobNumber, NewJob, Role},
     protocol::{Action, Command},
     push::Push,
     state::{Job, QueueNumber, State, Usage, usage},
@@ -65,8 +62,8 @@ impl<'a> Admission<'a> {
         }
     }
 
-    /// Notes that this entry may remove a job from a queue.
-    pub(super) fn note_removal(&mut self, queue: QueueNumber) {
+    /// Notes that this entry may make room in a queue, as a job leaves it or fails for good.
+    pub(super) fn note_room(&mut self, queue: QueueNumber) {
         if self.state.bound(queue).is_some() {
             self.relieved.insert(queue);
         }
@@ -83,7 +80,7 @@ impl<'a> Admission<'a> {
         }
 
         if let Some(queue) = self.state.number_of(&command.queue) {
-            self.note_removal(queue);
+            self.note_room(queue);
             self.may_have_room_again |= self.state.bound(queue).is_some()
                 || self.state.is_restoring(queue)
                 || matches!(command.action, Action::SetBound(_));
@@ -123,12 +120,12 @@ impl<'a> Admission<'a> {
         let closes_batch =
             matches!(role, Some(Role::FollowUp(id)) if self.state.batches().get(*id).is_some());
 
-        // A bound refuses neither a follow-up nor a push that replaces a job.
-        let is_follow_up = matches!(role, Some(Role::FollowUp(_)));
+        // A bound refuses no follow-up, no failed job, and no push that replaces a job.
+        let is_exempt = matches!(role, Some(Role::FollowUp(_))) || job.has_failed();
         let key_holder = self.key_holder(queue, job);
         let may_replace =
             key_holder.is_some() || (options.replaces && self.pushed_to.contains(&queue));
-        if !is_follow_up && !may_replace && queue.is_some_and(|queue| self.stays_at_bound(queue)) {
+        if !is_exempt && !may_replace && queue.is_some_and(|queue| self.stays_at_bound(queue)) {
             return Decision::OnlyIfKnown;
         }
 
@@ -136,15 +133,16 @@ impl<'a> Admission<'a> {
             if let Some(memory) = &mut self.memory {
                 let of_role =
                     role.map_or(0, |role| usage::of_role(role) + usage::BATCH + usage::PAGE);
-                memory.add_usage(queue, usage::of_push(job, options) + of_role);
+                let of_job = usage::of_push(job, options, push.supplement.has_chosen_id);
+                memory.add_usage(queue, of_job + of_role);
             }
             self.pushed_to.insert(queue);
             return Decision::Accept;
         }
 
         // A push with `replaces` removes the job that has its unique key, if that job is waiting, delayed or held. The
-        // queue then does not grow, unless the id of that job stays behind, or a batch counts the new one. A running or
-        // failed job would stay, and only lose the key.
+        // queue then does not grow, unless the id of that job stays behind, or a batch counts the new one. A running
+        // job would stay, and only lose the key.
         let is_replaceable = key_holder.is_some_and(|(number, holder)| {
             holder.is_replaceable(|| is_held(number)) && !holder.will_be_remembered()
         });
@@ -190,7 +188,7 @@ impl<'a> Admission<'a> {
 
     /// Returns the job that has the unique key of a new one.
     fn key_holder(&self, queue: Option<QueueNumber>, job: &NewJob) -> Option<(JobNumber, &'a Job)> {
-        self.state.jobs().by_key(queue?, job.unique.as_deref()?)
+        self.state.jobs().by_key(queue?, job.key_to_hold()?)
     }
 
     /// Returns whether a queue that may not grow still takes a replacement or the follow-up of a batch. These have a limit
@@ -297,15 +295,15 @@ impl<'a> Admission<'a> {
     }
 
     /// Replaces the reason of a failed attempt unless there is memory for it. The outcome itself is never refused.
-    pub(super) fn fit_reason(&mut self, number: JobNumber, reason: &mut Box<str>) {
+    pub(super) fn fit_reason(&mut self, number: JobNumber, reason: &mut Box<str>, cause: JobCause) {
         let Some(memory) = &mut self.memory else {
             return;
         };
         let Some(job) = self.state.jobs().get(number) else {
             return;
         };
-        // The reason of a loss decides whether the job waits after the next one.
-        if losses::is_loss(reason) || self.state.jobs().shares_reason(job, reason) {
+        // Only the errors of handlers can all differ, and so take any amount of memory.
+        if cause.is_loss() || self.state.jobs().shares_reason(job, reason, cause) {
             return;
         }
 

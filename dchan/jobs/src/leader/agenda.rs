@@ -16,7 +16,7 @@ use dchan_core::{
     NodeId,
     internal::{
         environment,
-        retry::{Cause, Failure, MISSING_JOB, Retry},
+        retry::{Cause, Failure, Retry},
     },
 };
 use tokio::{sync::oneshot, time::Instant};
@@ -27,7 +27,7 @@ use super::{
     losses, room::Room, timetable::Timetable, topic_activity::TopicActivity, watches::Watches,
 };
 use crate::{
-    entry::{JobNumber, Op, Return, millis},
+    entry::{JobCause, JobNumber, Op, Return, millis},
     info::truncated,
     options::limits::Limits,
     protocol::{Answer, MAX_REASON_LEN, Request},
@@ -234,29 +234,44 @@ impl Agenda {
         number: JobNumber,
         failure: &'a Failure,
     ) -> Option<EndedAttempt<'a>> {
+        self.fail_with_cause(state, number, failure, failure.cause().into())
+    }
+
+    /// Like [`fail_attempt`](Self::fail_attempt), for a failure of which the leader knows more. The job gets `stored_cause`.
+    pub(super) fn fail_with_cause<'a>(
+        &mut self,
+        state: &'a State,
+        number: JobNumber,
+        failure: &'a Failure,
+        stored_cause: JobCause,
+    ) -> Option<EndedAttempt<'a>> {
         let job = state.jobs().get(number)?;
         let attempt = state.jobs().attempts(number, job) + 1;
         let reason = truncated(failure.reason(), MAX_REASON_LEN);
-        let cause = Cause::of(reason);
+        let cause = failure.cause();
 
         let policy = state.retry_policy(number, job);
         let back = match policy.decide(failure, attempt, environment::jitter()) {
-            // The worker has snoozed the job or was interrupted, which uses no attempt.
+            // The worker has snoozed the job, was interrupted or has shut down, which uses no attempt.
             Retry::After(delay) if !policy.counts(failure, attempt) => {
                 Return::Snoozed { delay: millis(delay) }
             }
+            Retry::After(delay) => {
+                let delay = if cause.is_loss() && job.was_lost() {
+                    losses::wait(&policy, attempt)
+                } else {
+                    millis(delay)
+                };
+                Return::Retry { delay, reason: reason.into(), cause: stored_cause }
+            }
             // Any return removes a cancelled job, so it is not reported as failed.
             Retry::GiveUp if state.jobs().options(number).is_cancelled => Return::Unbegun,
-            Retry::After(_) if cause.is_loss() && losses::was_lost(job) => {
-                losses::retry_later(&policy, attempt, reason)
-            }
-            Retry::After(delay) => Return::Retry { delay: millis(delay), reason: reason.into() },
-            Retry::GiveUp => Return::Fail { reason: reason.into() },
+            Retry::GiveUp => Return::Fail { reason: reason.into(), cause: stored_cause },
         };
         let sequel = match (&back, failure) {
             (Return::Fail { .. }, Failure::Refused(_)) => Some(Sequel::Refused),
             (Return::Fail { .. }, _) => Some(Sequel::Failed),
-            (Return::Snoozed { .. }, _) if cause != Cause::Interrupted => None,
+            (_, Failure::Snoozed(_)) => None,
             _ => Some(Sequel::RunsAgain),
         };
 
@@ -278,7 +293,9 @@ impl Agenda {
     ) -> Option<EndedAttempt<'a>> {
         let job = state.jobs().get(number)?;
         self.settle(job.queue, number, Some(Return::Missing));
-        self.count_attempt(state, number, MISSING_JOB, Cause::Failover, Sequel::RunsAgain)
+
+        static MISSING: Failure = Failure::Failover;
+        self.count_attempt(state, number, MISSING.reason(), Cause::Failover, Sequel::RunsAgain)
     }
 
     /// Counts the current attempt of a job if the job runs again, and describes it. Returns `None` for a cancelled job,
@@ -360,7 +377,7 @@ impl Settlement {
     /// Returns an upper bound for the bytes that this adds to an entry.
     pub(super) fn weight(&self) -> usize {
         match &self.back {
-            Some(Return::Retry { reason, .. } | Return::Fail { reason }) => {
+            Some(Return::Retry { reason, .. } | Return::Fail { reason, .. }) => {
                 OUTCOME_WEIGHT + reason.len()
             }
             _ => OUTCOME_WEIGHT,

@@ -201,7 +201,8 @@ impl<'a> Capacity<'a> {
 
     /// Says why a queue is refused, and what to do.
     pub(super) fn explain(&self) -> String {
-        format!("{}. {}", self.describe(), self.remedy())
+        let report = self.report(true);
+        format!("{}. {}", report.usage, report.advice(None))
     }
 
     /// Returns whether the pushes to any queue, or the events of any topic, are refused.
@@ -227,16 +228,27 @@ impl<'a> Capacity<'a> {
 
     /// Returns a report once half of the capacity is used.
     pub(super) fn shortage(&self) -> Option<ShortageReport> {
-        if self.used <= self.size / 2 {
-            return None;
-        }
+        (self.used > self.size / 2).then(|| self.report(self.is_refusing()))
+    }
 
-        Some(ShortageReport {
-            is_refusing: self.is_refusing(),
+    fn report(&self, is_refusing: bool) -> ShortageReport {
+        let other_remedy = self.remedy_without_workers();
+        let alternatives = match self.kind {
+            Kind::Memory(_) => {
+                "discard the jobs that you do not need, or give the founders more memory (--max-memory)."
+            }
+            Kind::Disk => {
+                "discard the jobs that you do not need, or free disk space. Do not delete queue files."
+            }
+        };
+
+        ShortageReport {
+            is_refusing,
             usage: self.describe(),
-            remedy: self.remedy().into(),
+            workers_help: other_remedy.is_none(),
+            remedy: other_remedy.unwrap_or(alternatives).into(),
             queues: self.largest().into_iter().map(|holder| holder.name.into()).collect(),
-        })
+        }
     }
 
     fn describe(&self) -> String {
@@ -275,25 +287,21 @@ impl<'a> Capacity<'a> {
         text
     }
 
-    fn remedy(&self) -> &'static str {
+    /// Returns the remedy if the room is taken by something else than jobs, so that workers would not help.
+    fn remedy_without_workers(&self) -> Option<&'static str> {
         match self.kind {
-            Kind::Memory(_) if self.state.queue_overhead() > self.used / 2 => {
+            Kind::Memory(_) if self.state.queue_overhead() > self.used / 2 => Some(
                 "Each queue takes memory even if it is empty. Delete those that you do not need, or give the founders more \
-                 memory (--max-memory)."
-            }
+                 memory (--max-memory).",
+            ),
             Kind::Memory(_) if self.largest().first().is_some_and(Holder::mostly_remembers) => {
-                "Workers free no remembered id: each stays until its time is over, which is a day for an `Idempotency-Key` \
-                 by default. Let the producers remember for minutes (`remember`), or give the founders more memory \
-                 (--max-memory)."
+                Some(
+                    "Workers free no remembered id: each stays until its time is over, which by default is 15 minutes for a \
+                 chosen id, and a day for an `Idempotency-Key`. Let the producers remember for less (`remember`), or give \
+                 the founders more memory (--max-memory).",
+                )
             }
-            Kind::Memory(_) => {
-                "Run workers for the largest queue, discard the jobs that you do not need, or give the founders more \
-                 memory (--max-memory)."
-            }
-            Kind::Disk => {
-                "Run workers for the largest queue, discard the jobs that you do not need, or free disk space. Do not \
-                 delete queue files."
-            }
+            Kind::Memory(_) | Kind::Disk => None,
         }
     }
 

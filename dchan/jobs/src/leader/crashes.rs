@@ -1,6 +1,6 @@
 //! Notices that the workers of a queue keep dying (a crash loop), and finds the job that was there each time.
 //!
-//! A *suspect* is a job with at least three [`losses`] in a row. Its stored reason tells of the first two, so even a
+//! A *suspect* is a job with at least three [losses](super::losses) in a row. The state tells of the first two, so even a
 //! leader that dies with each crash finds it.
 
 use std::{
@@ -11,7 +11,6 @@ use std::{
 use dchan_report::internal::CrashLoopReport;
 use tokio::time::Instant;
 
-use super::losses;
 use crate::{
     entry::JobNumber,
     state::{Job, Phase, State},
@@ -24,7 +23,7 @@ const RETENTION: Duration = Duration::from_secs(600);
 /// Without a suspect, so many crashes are a loop, until there has been none for [`CALM_TIME`].
 const MANY_CRASHES: usize = 5;
 const CALM_TIME: Duration = Duration::from_secs(120);
-/// The losses in a row that a stored reason can tell of.
+/// The losses in a row that the state can tell of.
 const STORED_LOSSES: usize = 2;
 const MAX_NAMED_SUSPECTS: usize = 3;
 
@@ -37,13 +36,13 @@ pub(super) struct Crashes {
 }
 
 impl Crashes {
-    /// Notes a loss that the job's stored reason does not show yet.
+    /// Notes a loss that the state does not show yet.
     pub(super) fn on_loss(&mut self, number: JobNumber, job: &Job) {
         if self.times.back().is_none_or(|last| last.elapsed() >= SAME_CRASH) {
             self.times.push_back(Instant::now());
         }
 
-        if losses::was_lost_again(job) {
+        if job.was_lost_again() {
             *self.suspects.entry(number).or_insert(STORED_LOSSES) += 1;
         } else {
             self.suspects.remove(&number);
@@ -83,5 +82,5 @@ fn is_still_suspect(state: &State, number: JobNumber, is_calm: bool) -> bool {
     };
 
     let is_cleared = is_calm && matches!(job.phase, Phase::Lent | Phase::Delayed);
-    losses::was_lost_again(job) && !is_cleared && !state.jobs().options(number).is_cancelled
+    job.was_lost_again() && !is_cleared && !state.jobs().options(number).is_cancelled
 }

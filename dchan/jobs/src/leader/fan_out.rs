@@ -99,6 +99,7 @@ impl FanOut {
         admission: &mut Admission<'_>,
         topic: &Namespace,
         event: &Event,
+        has_chosen_id: bool,
         len: usize,
     ) -> Option<Subscribers> {
         let queues = state.subscriptions().subscribers(topic.as_str());
@@ -109,7 +110,8 @@ impl FanOut {
         self.bytes += queues.len() * len;
 
         let role = Role::Event(topic.clone());
-        let memory = usage::of_push(&NewJob::from(event), &event.options) + usage::of_role(&role);
+        let of_job = usage::of_push(&NewJob::from(event), &event.options, has_chosen_id);
+        let memory = of_job + usage::of_role(&role);
         let each = Usage { memory, disk: len as u64 };
 
         let mut subscribers = Subscribers::new();

@@ -43,12 +43,11 @@ use super::{
     capacity::pool_size,
     content_pool::Share,
     lending::is_outranked,
-    losses::missing,
     read_ahead::{Content, ReadAhead, Room},
 };
 use crate::{
     base::content,
-    entry::{JobNumber, Return, millis},
+    entry::{JobCause, JobNumber, Return, millis},
     state::{Job, Options, PacedState, QueueNumber, State, raft_time},
 };
 
@@ -63,9 +62,6 @@ const MIN_SLOT_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// The memory that a job takes besides its content while it is handed out, in bytes.
 const SENT_JOB_OVERHEAD: u64 = 512;
-
-/// Begins the reason of a job that has failed without a further attempt, because its queue has got fewer attempts.
-pub(super) const NO_FURTHER_ATTEMPT: &str = "the queue allows no further attempt";
 
 struct Feeder {
     leader: Arc<Leader>,
@@ -103,7 +99,7 @@ struct Delivery {
     lost: Option<LentJob>,
     content: Content,
     /// Set if the job has no attempt left. It then fails with this instead of going to a worker.
-    exhausted: Option<Failure>,
+    exhausted: Option<(Failure, JobCause)>,
 }
 
 /// What the feeder has decided under the locks.
@@ -216,16 +212,16 @@ async fn meet_workers(sender: &QueueSender) {
 
 /// Returns the failure of a job that has had its last attempt, or may have had it, because its queue has got fewer attempts
 /// since. `attempts` of the `allowed` ones have ended.
-fn why_exhausted(job: &Job, attempts: u32, allowed: u32) -> Option<Failure> {
+fn why_exhausted(job: &Job, attempts: u32, allowed: u32) -> Option<(Failure, JobCause)> {
     if attempts >= allowed {
         let last = job.reason().unwrap_or("unknown");
-        let reason = format!("{NO_FURTHER_ATTEMPT}; the last error was: {last}");
-        return Some(Failure::Failed(reason, None));
+        let reason = format!("the queue allows no further attempt; the last error was: {last}");
+        return Some((Failure::Failed(reason, None), JobCause::NoFurtherAttempt));
     }
 
     // The job was missing after a failover, so the attempt that has become its last may have run already.
     if job.misses > 0 && attempts + 1 == allowed {
-        return Some(missing());
+        return Some((Failure::Failover, JobCause::Failover));
     }
     None
 }
@@ -491,8 +487,8 @@ impl Feeder {
     /// Sends a job to a worker, or fails it if it cannot begin. This runs outside the locks.
     fn deliver(&mut self, delivery: Delivery) {
         let Delivery { number, id, attempts, loan, lost, content, exhausted } = delivery;
-        if let Some(failure) = exhausted {
-            return self.fail_unsent(number, &failure);
+        if let Some((failure, cause)) = exhausted {
+            return self.fail_unsent(number, &failure, cause);
         }
 
         let Some((headers, message)) = content.as_ref().and_then(content::split_headers) else {
@@ -502,7 +498,7 @@ impl Feeder {
                 // failure then has no effect. A restored job has empty content if that was lost before its backup.
                 _ => content::LOST,
             };
-            return self.fail_unsent(number, &Failure::Refused(reason.into()));
+            return self.fail_unsent(number, &Failure::Refused(reason.into()), JobCause::Failed);
         };
 
         // This also lets go of the content, which the sender then frees as soon as it has a copy.
@@ -520,9 +516,9 @@ impl Feeder {
         }
     }
 
-    fn fail_unsent(&self, number: JobNumber, failure: &Failure) {
+    fn fail_unsent(&self, number: JobNumber, failure: &Failure, cause: JobCause) {
         self.leader.with(|agenda, state| {
-            if let Some(ended) = agenda.fail_attempt(state, number, failure) {
+            if let Some(ended) = agenda.fail_with_cause(state, number, failure, cause) {
                 ended.log(&self.leader.node, None);
             }
         });
@@ -574,10 +570,7 @@ impl Feeder {
         let Sent { number, lent, began, bytes } = sent;
         self.sent_bytes -= bytes;
 
-        let has_run = matches!(
-            outcome,
-            JobOutcome::Done | JobOutcome::Failed { .. } | JobOutcome::Refused { .. }
-        );
+        let has_run = matches!(outcome, JobOutcome::Done | JobOutcome::Failed(_));
         if has_run {
             lending.activity.runs.record(began.elapsed());
             lending.redeliveries.forget(&[id.0]);
@@ -588,6 +581,7 @@ impl Feeder {
         let failure = match outcome {
             JobOutcome::Done => return agenda.settle(self.queue, number, None),
             JobOutcome::Returned => {
+                lending.redeliveries.on_returned(id, raft_time(self.leader.raft.now()));
                 return agenda.settle(self.queue, number, Some(Return::Unbegun));
             }
             JobOutcome::Unreadable => {
@@ -596,8 +590,7 @@ impl Feeder {
             }
             // The node has stopped, and the next leader asks the workers.
             JobOutcome::Unknown => return,
-            JobOutcome::Failed { reason, retry_in } => Failure::Failed(reason, retry_in),
-            JobOutcome::Refused { reason } => Failure::Refused(reason),
+            JobOutcome::Failed(failure) => failure,
             JobOutcome::Lost => Failure::Lost,
         };
 

@@ -8,7 +8,7 @@ use super::lending::Lending;
 use crate::{
     JobState,
     entry::{JobNumber, Role, Step},
-    info::selection::{Change, Condition, Selection, Start, is_retry},
+    info::selection::{Change, Condition, Field, Selection, Start},
     state::{Job, Phase, QueueNumber, State, raft_time},
 };
 
@@ -103,35 +103,22 @@ impl<'a> Filter<'a> {
 
     /// Returns whether a condition holds for a job whose state it admits.
     fn holds(&self, condition: &Condition, number: JobNumber, job: &Job) -> bool {
-        let reason = job.reason().unwrap_or_default();
-        let age = Duration::from_secs(self.start.wall.saturating_sub(job.pushed_at.into()));
+        if self.may_have_begun_to_hold(condition, number, job) {
+            return false;
+        }
 
+        let reason = job.reason().unwrap_or_default();
         match condition {
-            // A job that fails, becomes ready or begins later must not take the place of one that a person has counted. The
-            // state does not tell since when a job is delayed.
-            Condition::State(JobState::Failed | JobState::Waiting)
-            | Condition::Allows(Change::Retry) => job.time <= self.start.raft_time,
-            Condition::State(JobState::Running) => {
-                // The beginning is unknown if an earlier leader has handed the job out.
-                let began = self.lending.loans.running_since(number).map_or(job.time, raft_time);
-                began <= self.start.raft_time
-            }
-            Condition::Allows(Change::Discard) if job.phase == Phase::Failed => {
-                job.time <= self.start.raft_time
-            }
             Condition::Counted { reason: pattern, until } => {
                 job.time <= *until && reason_matches(pattern, reason)
             }
-            Condition::FailedFor(least) => {
-                let failed_for = self.start.raft_time.checked_sub(job.time);
-                failed_for.is_some_and(|time| Duration::from_millis(time) >= *least)
-            }
             Condition::Retrying => self.is_retrying(number, job),
             Condition::Scheduled => job.awaited_batch().is_none() && !self.is_retrying(number, job),
-            Condition::Allows(Change::RunNow) if self.selection.has_reason() => {
+            Condition::Allows(Change::RunNow) if self.selection.runs_only_retries() => {
                 self.is_retrying(number, job)
             }
             Condition::Allows(Change::RunNow) => job.awaited_batch().is_none(),
+            Condition::Allows(Change::Retry) => !job.is_held_back(),
             Condition::Id(_)
             | Condition::Group(_)
             | Condition::Reason(_)
@@ -140,20 +127,64 @@ impl<'a> Filter<'a> {
                 condition.admits_names(job.id(), group, reason)
             }
             Condition::Batch(id) => job.role() == Some(&Role::Member(*id)),
-            Condition::OlderThan(least) => age >= *least,
-            Condition::NewerThan(limit) => age < *limit,
+            Condition::OlderThan(least) | Condition::FailedFor(least) => {
+                self.age(number, job) >= *least
+            }
+            Condition::NewerThan(limit) => self.age(number, job) < *limit,
             Condition::State(_) | Condition::Allows(_) | Condition::Contains(_) => true,
         }
     }
 
-    /// Returns whether a delayed job waits for the attempt after a failed one.
-    fn is_retrying(&self, number: JobNumber, job: &Job) -> bool {
-        if job.reason().is_none() || job.awaited_batch().is_some() {
-            return false;
-        }
+    /// Returns whether a job may fulfil a condition only because it has changed since the scan began. Such a job must not
+    /// take the place of one that a person has counted.
+    fn may_have_begun_to_hold(&self, condition: &Condition, number: JobNumber, job: &Job) -> bool {
+        let Start { states_until, raft_time: began, is_repeat, .. } = self.start;
+        let returned_at = self.lending.redeliveries.returned_at(job.id()).unwrap_or(0);
+        let has_moved = self.state.jobs().since(number, job).max(returned_at) > states_until;
 
-        let attempts = self.state.jobs().attempts(number, job);
-        let due_in = Duration::from_millis(job.time.saturating_sub(self.start.raft_time));
-        is_retry(&self.state.retry_policy(number, job), attempts, Some(job.loans()), due_in)
+        match condition {
+            Condition::State(JobState::Running) => {
+                // No entry tells when a job is handed out, so that is unknown if an earlier leader has done it.
+                match self.lending.loans.running_since(number) {
+                    Some(since) => raft_time(since) > began.max(states_until),
+                    None => has_moved,
+                }
+            }
+            Condition::State(_)
+            | Condition::Retrying
+            | Condition::Scheduled
+            | Condition::FailedFor(_)
+            | Condition::Allows(Change::Retry | Change::RunNow) => has_moved,
+            Condition::Allows(Change::Discard) if job.phase == Phase::Failed => has_moved,
+            // These can hold through many attempts, and the state does not tell since when. So a single scan takes a job
+            // that has had another attempt, and only a repeat leaves it alone.
+            Condition::Reason(_)
+            | Condition::Resembles(Field::Reason, _)
+            | Condition::OlderThan(_)
+            | Condition::NewerThan(_)
+            | Condition::Allows(Change::Discard) => {
+                is_repeat && has_moved && (job.was_lent() || job.phase == Phase::Failed)
+            }
+            Condition::Counted { .. }
+            | Condition::Id(_)
+            | Condition::Group(_)
+            | Condition::Batch(_)
+            | Condition::Contains(_)
+            | Condition::Resembles(..)
+            | Condition::Allows(Change::Cancel) => false,
+        }
+    }
+
+    fn is_retrying(&self, number: JobNumber, job: &Job) -> bool {
+        self.state.is_retrying(number, job, self.start.raft_time)
+    }
+
+    /// Returns the age that a job had when the scan began: the time since its failure, or else since its push.
+    fn age(&self, number: JobNumber, job: &Job) -> Duration {
+        if job.phase == Phase::Failed {
+            Duration::from_millis(self.state.jobs().failed_for(number, job, self.start.raft_time))
+        } else {
+            Duration::from_secs(self.start.wall.saturating_sub(job.pushed_at.into()))
+        }
     }
 }

@@ -22,7 +22,7 @@ use super::{
     crashes::Crashes,
     group_pacers::GroupPacers,
     loans::Loans,
-    losses::{self, Stagger},
+    losses::Stagger,
     pacer::{self, Pacer},
     redeliveries::Redeliveries,
     turns::{Choice, Turn, Turns},
@@ -625,7 +625,7 @@ pub(super) fn successor(state: &State, queue: QueueNumber, done: JobNumber) -> O
 /// That keeps a job from running more often than its last attempt allows, or from killing leaders forever.
 fn must_count(state: &State, number: JobNumber) -> bool {
     state.jobs().get(number).is_some_and(|job| {
-        job.misses >= MAX_MISSES || losses::was_lost(job) || state.is_last_attempt(number, job)
+        job.misses >= MAX_MISSES || job.was_lost() || state.is_last_attempt(number, job)
     })
 }
 

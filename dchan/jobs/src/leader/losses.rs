@@ -1,18 +1,15 @@
 //! The policy for a job whose worker is lost, and which may be what has killed it (a poison job).
 //!
 //! A *loss* is an attempt that ends because the worker's process is gone, or because no worker has the job after a
-//! failover. The job's stored reason shows whether its last attempt was one, so the policy holds across leaders.
+//! failover. The job's stored cause shows whether its last attempt was one, so the policy holds across leaders.
 
 use std::time::Duration;
 
-use dchan_core::internal::{
-    environment,
-    retry::{Cause, Failure, LOST_AGAIN, MISSING_JOB, RetryPolicy},
-};
+use dchan_core::internal::{environment, retry::RetryPolicy};
 
 use crate::{
     entry::{JobNumber, Millis, Return, millis},
-    state::{Job, State},
+    state::State,
 };
 
 /// The longest wait after a loss.
@@ -38,7 +35,7 @@ impl Stagger {
         now: Millis,
     ) -> Option<Return> {
         let job = state.jobs().get(number)?;
-        let has_waited = was_lost_again(job);
+        let has_waited = job.was_lost_again();
         let is_overdue = job.time.saturating_add(TOGETHER) < now;
         if !has_waited || !is_overdue {
             return None;
@@ -49,38 +46,15 @@ impl Stagger {
             return None;
         }
         let delay = wait(&state.retry_policy(number, job), state.jobs().attempts(number, job));
-        Some(Return::Snoozed { delay })
+        Some(Return::Postponed { delay })
     }
 }
 
-/// Returns the failure of a job that no process has, and whose loan counts as an attempt.
-pub(super) fn missing() -> Failure {
-    Failure::Failed(MISSING_JOB.into(), Some(Duration::ZERO))
-}
-
-/// Returns whether an attempt with this reason was a loss.
-pub(super) fn is_loss(reason: &str) -> bool {
-    Cause::of(reason).is_loss()
-}
-
-/// Returns whether the last attempt of a job was a loss.
-pub(super) fn was_lost(job: &Job) -> bool {
-    job.reason().is_some_and(is_loss)
-}
-
-/// Returns whether the last two attempts of a job were losses, and it gets another.
-pub(super) fn was_lost_again(job: &Job) -> bool {
-    was_lost(job) && job.reason().is_some_and(|reason| reason.ends_with(LOST_AGAIN))
-}
-
-/// Returns the retry of a job after two or more losses in a row. `attempts` includes the last of them.
-pub(super) fn retry_later(policy: &RetryPolicy, attempts: u32, reason: &str) -> Return {
-    Return::Retry { delay: wait(policy, attempts), reason: [reason, LOST_AGAIN].concat().into() }
-}
-
+/// Returns the delay of a job after two or more losses in a row. `attempts` includes the last of them.
+///
 /// All jobs of a process are lost together. Each waits for a random share of its backoff (full jitter), so that the
 /// innocent ones run while the one that kills the process does not.
-fn wait(policy: &RetryPolicy, attempts: u32) -> Millis {
+pub(super) fn wait(policy: &RetryPolicy, attempts: u32) -> Millis {
     let longest = policy.backoff.after(attempts).min(MAX_WAIT);
     millis(longest.mul_f64(environment::jitter()))
 }

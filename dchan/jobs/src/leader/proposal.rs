@@ -34,7 +34,6 @@ use super::{
     fan_out::FanOut,
     filter::Filter,
     lending::{Quota, successor},
-    losses,
     refusals::BundleOutline,
     timetable::{NO_JOB, with_tick},
     until_begun::KeysInEntry,
@@ -46,7 +45,7 @@ use crate::{
         Outcome, Recurring, RestorePosition, Return, Role, Step, Tick, backup::Record,
     },
     info::selection::PageChange,
-    options::retry::Retries,
+    options::{doubtful::NEVER_DUE, retry::Retries},
     protocol::{Action, Answer, Command, DELETED, LeaseAction, LeaseRequest, Request, STOPPING},
     push::{Placement, Push},
     state::{GroupKey, Phase, QueueNumber, ScheduleKey, State, UNGROUPED, group_key, raft_time},
@@ -259,7 +258,7 @@ impl Builder<'_> {
     fn keeps_its_place(&self, outcome: &Settlement) -> bool {
         match &outcome.back {
             Some(Return::Missing) => true,
-            Some(Return::Retry { delay: 0, reason }) => losses::is_loss(reason),
+            Some(Return::Retry { delay: 0, cause, .. }) => cause.is_loss(),
             Some(Return::Unbegun) => {
                 let lending = self.agenda.queues.get(&outcome.queue);
                 lending.is_some_and(|lending| lending.loans.is_unclaimed(outcome.job))
@@ -273,14 +272,15 @@ impl Builder<'_> {
         while bytes < MAX_OUTCOME_BYTES
             && let Some(mut outcome) = self.agenda.outcomes.pop_front()
         {
-            if let Some(Return::Retry { reason, .. } | Return::Fail { reason }) = &mut outcome.back
+            if let Some(Return::Retry { reason, cause, .. } | Return::Fail { reason, cause }) =
+                &mut outcome.back
             {
-                self.admission.fit_reason(outcome.job, reason);
+                self.admission.fit_reason(outcome.job, reason, *cause);
             }
             bytes += outcome.weight();
             self.proposal.settled.push((outcome.queue, outcome.job));
-            if outcome.back.is_none() {
-                self.admission.note_removal(outcome.queue);
+            if matches!(outcome.back, None | Some(Return::Fail { .. })) {
+                self.admission.note_room(outcome.queue);
             }
             if self.keeps_its_place(&outcome) {
                 self.return_held_jobs(outcome.queue);
@@ -532,8 +532,8 @@ impl Builder<'_> {
         Step::Push { queue: push.queue, job: NewJob::new(holder), payload: NO_PAYLOAD, lend: false }
     }
 
-    /// Returns the outcome and the reason for a push or a publish that is refused because of its own size or id, or for lack
-    /// of its queue.
+    /// Returns the outcome and the reason for a push or a publish that is refused because of its own size, expiry or id, or
+    /// for lack of its queue.
     fn refusal_of_job(&self, command: &Command) -> Option<(Outcome, String)> {
         let (Action::Push { size, .. } | Action::Publish { size, .. }) = command.action else {
             return None;
@@ -542,6 +542,9 @@ impl Builder<'_> {
         let limit = self.conditions.max_message;
         if size > limit {
             return Some((Outcome::TooLarge { limit }, "an earlier job was too large".into()));
+        }
+        if is_never_due(&command.action, self.conditions.wall) {
+            return Some((Outcome::NeverDue, NEVER_DUE.into()));
         }
         // Its client then asks for room, and is told of the deletion unless somebody has opened the queue again.
         if self.is_waiting_push_without_queue(command) {
@@ -575,7 +578,9 @@ impl Builder<'_> {
                 let push = Push::from_action(job, options, extras, self.conditions.wall);
                 self.push(name, queue, push, content)
             }
-            (Action::Publish { event, content, .. }, _) => self.publish(name, event, content),
+            (Action::Publish { event, has_chosen_id, content, .. }, _) => {
+                self.publish(name, event, has_chosen_id, content)
+            }
             (Action::Subscribe { pattern, may_miss }, _) => self.subscribe(name, pattern, may_miss),
             (Action::Unsubscribe(pattern), _) => Step::Unsubscribe(name, pattern),
             (Action::ForgetBatch(id), _) => Step::ForgetBatch(id),
@@ -666,7 +671,7 @@ impl Builder<'_> {
 
         // A cancelled job is gone for users, so its key must not turn the push into a duplicate.
         if let Some(queue) = queue
-            && let Some(key) = push.job.unique.as_deref()
+            && let Some(key) = push.job.key_to_hold()
         {
             push.options.replaces |= self.claim_cancelled_key(queue, key);
         }
@@ -688,10 +693,21 @@ impl Builder<'_> {
     }
 
     /// Resolves a publish: finds its queues, and decides for each as for a push.
-    fn publish(&mut self, topic: Namespace, event: Event, content: Bytes) -> Step {
-        let routed =
-            self.fan_out
-                .route(self.state, &mut self.admission, &topic, &event, content.len());
+    fn publish(
+        &mut self,
+        topic: Namespace,
+        event: Event,
+        has_chosen_id: bool,
+        content: Bytes,
+    ) -> Step {
+        let routed = self.fan_out.route(
+            self.state,
+            &mut self.admission,
+            &topic,
+            &event,
+            has_chosen_id,
+            content.len(),
+        );
         let Some(mut subscribers) = routed else {
             self.agenda.topics.crowded = Some(topic);
             return Step::Answer(Outcome::TooManySubscribers);
@@ -719,7 +735,12 @@ impl Builder<'_> {
         } else {
             NO_PAYLOAD
         };
-        Step::Publish { topic, event, subscribers, payload }
+
+        if has_chosen_id {
+            Step::PublishWithChosenId { topic, event, subscribers, payload }
+        } else {
+            Step::Publish { topic, event, subscribers, payload }
+        }
     }
 
     fn subscribe(&mut self, queue: Namespace, pattern: Box<str>, may_miss: bool) -> Step {
@@ -956,7 +977,10 @@ impl Builder<'_> {
                 self.suspend(queue);
                 return Step::SetPaused(name, true);
             }
-            QueueChange::Retry(Some(id)) | QueueChange::Discard(Some(id)) => {
+            QueueChange::Retry(Some(id)) => {
+                return self.idle_job(queue, *id).map_or(Step::Answer(Outcome::OK), Step::Force);
+            }
+            QueueChange::Discard(Some(id)) => {
                 let job = self.idle_job(queue, *id);
                 (Vec::from_iter(job), None)
             }
@@ -1134,6 +1158,17 @@ impl Builder<'_> {
         self.agenda.queues.entry(queue).or_default().is_suspended = true;
         self.proposal.suspended.push(queue);
     }
+}
+
+/// Returns whether a job is pushed for a time at which it has expired. `wall` is the leader's time.
+fn is_never_due(action: &Action, wall: Millis) -> bool {
+    let Action::Push { options, extras: Some(extras), .. } = action else {
+        return false;
+    };
+    let (Some(due), Some(expires_in)) = (extras.at, options.expires_in) else {
+        return false;
+    };
+    wall.saturating_add(expires_in) <= due
 }
 
 /// Returns whether a record of a backup is a schedule whose timing this leader does not understand.

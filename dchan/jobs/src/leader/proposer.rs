@@ -229,6 +229,9 @@ fn update_agenda(agenda: &mut Agenda, state: &State, proposal: &Proposal, applie
         lending.on_changed(*tally);
         if tally.cancelled + tally.expired > 0 {
             lending.loans.prune_unbegun(state.jobs());
+            lending
+                .redeliveries
+                .retain_returned(|id| state.jobs().by_id(*queue, id).is_some());
         }
     }
 

@@ -11,10 +11,10 @@ use std::{
 use dchan_core::{JobCounts, JobId, Namespace, NodeId, internal::environment};
 use dchan_report::internal::ByteSize;
 
-use super::{Leader, agenda::Agenda, browse, feeder::NO_FURTHER_ATTEMPT, scanner, search, watches};
+use super::{Leader, agenda::Agenda, browse, scanner, search, watches};
 use crate::{
     JobState, QueueJob, QueueStatus, ScheduleStatus, SubscriptionStatus,
-    entry::{JobNumber, Millis, Role},
+    entry::{JobCause, JobNumber, Millis, Role},
     info::{
         exported::CUT_SHORT,
         status::{JobEnd, JobStatus},
@@ -252,11 +252,8 @@ pub(crate) fn describe(
 ) -> QueueJob {
     let mut described = describe_as_stored(state, number, job, shown, now);
 
-    // The log can fail a job only by ending an attempt, so the state counts one that never began. Only the
-    // reason tells of that.
-    if job.phase == Phase::Failed
-        && job.reason().is_some_and(|reason| reason.starts_with(NO_FURTHER_ATTEMPT))
-    {
+    // The log can fail a job only by ending an attempt, so the state counts one that never began.
+    if job.phase == Phase::Failed && job.cause() == Some(JobCause::NoFurtherAttempt) {
         described.attempts = described.attempts.saturating_sub(1);
     }
     described
@@ -306,6 +303,7 @@ fn describe_as_stored(
         pushed_at: UNIX_EPOCH + Duration::from_secs(job.pushed_at.into()),
         due_in: Duration::from_millis(due_in),
         reason: job.reason().map(String::from),
+        cause: job.cause(),
         unique: job.unique().map(String::from),
         priority,
         group: group.as_deref().map(String::from),
@@ -332,6 +330,7 @@ pub(crate) fn describe_for_export(
     if shown == JobState::Running && state.is_last_loan(number, job) {
         described.state = JobState::Failed;
         described.reason = Some(CUT_SHORT.into());
+        described.cause = Some(JobCause::Failed);
     }
     described
 }

@@ -174,8 +174,8 @@ impl Cause {
                 let bound = state.number_of(queue).and_then(|queue| state.bound(queue));
                 let jobs = bound.map(|jobs| format!(" of {jobs} unfinished jobs")).unwrap_or_default();
                 format!(
-                    "the queue {name:?} is at its bound{jobs}: push again when workers have finished some, retry or \
-                     discard its failed jobs, or raise `at_most`"
+                    "the queue {name:?} is at its bound{jobs}: push again when workers have finished some, or raise \
+                     `at_most`"
                 )
             }
             // This entry has no reason for the outcome of a repeated bundle, which may stem from an earlier leader.

@@ -27,7 +27,7 @@ use crate::{
         listed::{Listed, MAX_SHOWN_RUNNING},
     },
     protocol::MAX_SUBSCRIBERS,
-    state::{Batch, Phase, QueueNumber, State, raft_time},
+    state::{Batch, Job, Phase, QueueNumber, State, raft_time},
 };
 
 /// How often a leader that commits entries checks whether memory or disk space is getting short.
@@ -67,14 +67,13 @@ impl Leader {
         let resources = self.resources();
         let capacities = resources.memory(state).into_iter().chain(resources.disk(state));
         for shortage in capacities.filter_map(|capacity| capacity.shortage()) {
-            let ShortageReport { is_refusing, usage, remedy, .. } = shortage;
-            let line = if is_refusing {
+            let line = if shortage.is_refusing {
                 "the founders refuse pushes for lack of room"
             } else {
                 "the founders are getting short of room"
             };
             if self.shortage_log.pass(line).is_some() {
-                warn!("{line}: {usage}. {remedy}");
+                warn!("{line}: {}. {}", shortage.usage, shortage.advice(None));
             }
         }
     }
@@ -309,9 +308,16 @@ impl Leader {
             return;
         };
 
+        // A crash loop explains the jobs that it has lost, which must not hide those with another reason.
+        let has_crash_loop = report.crash_loop.is_some();
+        let now = raft_time(self.raft.now());
         let raft = self.raft.clone();
         cache.add_retried(report, move |first| {
-            raft.read(|state| failure_page(state, queue, Phase::Delayed, first))
+            raft.read(|state| {
+                failure_page(state, queue, Phase::Delayed, first, |number, job| {
+                    state.is_retrying(number, job, now) && !(has_crash_loop && job.was_lost())
+                })
+            })
         });
     }
 
@@ -340,17 +346,27 @@ impl Leader {
         Some(cache.rows(
             report,
             version,
-            move |first| raft.read(|state| failure_page(state, queue, Phase::Failed, first)),
+            move |first| {
+                raft.read(|state| failure_page(state, queue, Phase::Failed, first, |_, _| true))
+            },
             |failure| self.raft.read(|state| describe_failure(state, failure, now)),
         ))
     }
 }
 
-fn failure_page(state: &State, queue: QueueNumber, phase: Phase, first: JobNumber) -> FailurePage {
+/// Returns a page of the jobs in a phase. Those for which `shows_reason` does not hold get an empty reason.
+fn failure_page(
+    state: &State,
+    queue: QueueNumber,
+    phase: Phase,
+    first: JobNumber,
+    shows_reason: impl Fn(JobNumber, &Job) -> bool,
+) -> FailurePage {
     let mut page = Vec::new();
     for number in state.jobs().in_phase(queue, phase, first).take(FAILURES_PER_PAGE) {
         if let Some(job) = state.jobs().get(number) {
-            page.push((Failure { at: job.time, number }, job.reason().unwrap_or_default().into()));
+            let reason = job.reason().filter(|_| shows_reason(number, job));
+            page.push((Failure { at: job.time, number }, reason.unwrap_or_default().into()));
         }
     }
     page

@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep};
 use super::{Leader, browse, filter::Filter, queries};
 use crate::{
     base::content,
-    entry::{JobNumber, Role},
+    entry::{JobNumber, Millis, Role},
     info::{
         selection::{
             Bookmark, Condition, Details, Match, Page, PageRequest, Purpose, Start, WaitingFollowUp,
@@ -74,7 +74,11 @@ pub(super) async fn answer(leader: &Arc<Leader>, request: PageRequest) -> Option
         return Some(Answer::Refused(reason));
     }
 
-    let mut scanner = Scanner::new(leader.clone(), request);
+    let start = match request.start {
+        Some(start) => start,
+        None => begin(leader, request.purpose).await,
+    };
+    let mut scanner = Scanner::new(leader.clone(), request, start);
     let _turn = leader.scan_turn.lock().await;
     let began = Instant::now();
 
@@ -104,6 +108,28 @@ pub(super) async fn answer(leader: &Arc<Leader>, request: PageRequest) -> Option
     leader.term.has_majority().then_some(Answer::Selected(scanner.page))
 }
 
+/// Returns the start of a new scan.
+async fn begin(leader: &Leader, purpose: Purpose) -> Start {
+    let (end, applied_at) = leader.raft.read(|state| (state.jobs().end(), state.now()));
+    let start = Start {
+        end,
+        // An export must not miss a job because that has had another attempt meanwhile.
+        states_until: if purpose == Purpose::Export {
+            Millis::MAX
+        } else {
+            applied_at
+        },
+        raft_time: raft_time(leader.raft.now()),
+        wall: leader.wall_clock.now() / 1000,
+        is_repeat: false,
+    };
+
+    // Times are whole milliseconds. A job that changed within that of the start, after the scan has looked at it, would
+    // seem to have changed before.
+    sleep(Duration::from_millis(1)).await;
+    start
+}
+
 fn why_refused(state: &State, request: &PageRequest) -> Option<String> {
     let selection = &request.selection;
     let Some(queue) = state.number_of(&selection.queue) else {
@@ -126,12 +152,7 @@ fn why_refused(state: &State, request: &PageRequest) -> Option<String> {
 }
 
 impl Scanner {
-    fn new(leader: Arc<Leader>, request: PageRequest) -> Self {
-        let start = request.start.unwrap_or_else(|| Start {
-            end: leader.raft.read(|state| state.jobs().end()),
-            raft_time: raft_time(leader.raft.now()),
-            wall: leader.wall_clock.now() / 1000,
-        });
+    fn new(leader: Arc<Leader>, request: PageRequest, start: Start) -> Self {
         let bookmark = Bookmark { start, next: request.first };
         let pushed_at = leader.agenda.lock().pushed_at;
 
@@ -295,7 +316,8 @@ impl Scanner {
             }
 
             let retries = state.jobs().retries(number).clone();
-            details = Some(Box::new(Details { view, retries, content }));
+            let background = state.jobs().background(number, job);
+            details = Some(Box::new(Details { view, retries, background, content }));
         }
 
         let follow_up = follow_up_of(state, job).map(Box::new);
@@ -314,7 +336,8 @@ fn follow_up_of(state: &State, job: &Job) -> Option<WaitingFollowUp> {
 
     let follow_up = state.jobs().get(state.batches().get(batch)?.waiting_follow_up()?)?;
     let queue = state.queue(follow_up.queue)?.name.clone();
-    Some(WaitingFollowUp { batch, queue, id: follow_up.id() })
+    let even_if_incomplete = !follow_up.needs_complete_batch();
+    Some(WaitingFollowUp { batch, queue, id: follow_up.id(), even_if_incomplete })
 }
 
 fn size_of_match(job: &Match) -> usize {

@@ -31,7 +31,7 @@ use futures::{FutureExt, StreamExt, stream::FuturesUnordered};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 use tracing::info;
 
-use super::{Leader, agenda::Agenda, lending::Lending, loans::LoanId, losses::missing};
+use super::{Leader, agenda::Agenda, lending::Lending, loans::LoanId};
 use crate::{
     JobState, QueueChange,
     entry::{JobNumber, Return},
@@ -239,13 +239,12 @@ pub(super) fn on_last_outcomes(
             // The other outcomes of this term's jobs reach their feeders.
             _ if agenda.sought(state, number).is_none() => {}
             JobOutcome::Returned => agenda.settle(job.queue, number, Some(Return::Unbegun)),
-            outcome => {
-                if let Some(failure) = failure_of(outcome)
-                    && let Some(ended) = agenda.fail_attempt(state, number, &failure)
-                {
+            JobOutcome::Failed(failure) => {
+                if let Some(ended) = agenda.fail_attempt(state, number, &failure) {
                     ended.log(&leader.node, CallContext::current().map(|call| call.from()));
                 }
             }
+            JobOutcome::Lost | JobOutcome::Unreadable | JobOutcome::Unknown => {}
         }
     }
 }
@@ -354,11 +353,10 @@ impl<'a> Search<'a> {
                 StateAtWorker::Over(JobOutcome::Returned) => {
                     self.returned.insert(number);
                 }
-                StateAtWorker::Over(outcome) => {
-                    if let Some(failure) = failure_of(outcome) {
-                        self.failures.insert(number, (failure, node));
-                    }
+                StateAtWorker::Over(JobOutcome::Failed(failure)) => {
+                    self.failures.insert(number, (failure, node));
                 }
+                StateAtWorker::Over(_) => {}
             }
         }
 
@@ -427,7 +425,7 @@ impl<'a> Search<'a> {
                         agenda.settle(job.queue, number, Some(Return::Unbegun));
                         continue;
                     }
-                    None => (is_counted.then(missing), None),
+                    None => (is_counted.then_some(Failure::Failover), None),
                 };
 
                 let ended = match &failure {
@@ -475,14 +473,5 @@ impl Process {
         // The order of a hash map must not decide that of the question.
         jobs.sort_unstable();
         jobs
-    }
-}
-
-/// Returns `None` for an outcome that is no failed attempt.
-fn failure_of(outcome: JobOutcome) -> Option<Failure> {
-    match outcome {
-        JobOutcome::Failed { reason, retry_in } => Some(Failure::Failed(reason, retry_in)),
-        JobOutcome::Refused { reason } => Some(Failure::Refused(reason)),
-        _ => None,
     }
 }

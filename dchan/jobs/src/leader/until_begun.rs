@@ -11,7 +11,7 @@ use super::agenda::Agenda;
 use crate::{
     protocol::{Action, Command},
     push::Push,
-    state::{Options, Phase, State},
+    state::{Options, State},
 };
 
 /// What the entry that is being built does to unique keys.
@@ -69,7 +69,7 @@ impl KeysInEntry {
     ) {
         let Push { job, options, .. } = push;
 
-        if let Some(key) = &job.unique {
+        if let Some(key) = job.unique.as_ref().filter(|_| !job.has_failed()) {
             let is_doubtful = options.expires_in.is_some() || job.past.is_some();
             let can_stand_for_others = push.until_begun
                 && options.replaces
@@ -109,8 +109,5 @@ fn may_not_begin_again(agenda: &Agenda, state: &State, queue: &Namespace, key: &
             .get(&job.queue)
             .is_some_and(|lending| lending.loans.is_unbegun(number));
 
-    !is_unbegun
-        || job.phase == Phase::Failed
-        || jobs.attempts(number, job) > 0
-        || jobs.options(number).expires != Options::NEVER
+    !is_unbegun || jobs.attempts(number, job) > 0 || jobs.options(number).expires != Options::NEVER
 }

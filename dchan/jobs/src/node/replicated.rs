@@ -38,14 +38,26 @@ pub struct Replicated {
 impl Replicated {
     /// Call it in the node's runtime.
     pub fn new(node: &Node) -> Arc<Self> {
-        Arc::new(Self {
+        let this = Arc::new(Self {
             node: node.that_lets_stop(),
             runtime: Handle::current(),
             is_stopping: watch::Sender::default(),
             client: Client::new(node),
             member: OnceLock::new(),
             moves: Moves::default(),
-        })
+        });
+
+        // This holds the node, so the node must not hold it in turn.
+        let weak = Arc::downgrade(&this);
+        QueueHost(node).flush_when_dropped(Box::new(move || {
+            let this = weak.upgrade();
+            Box::pin(async move {
+                if let Some(this) = this {
+                    this.report_last_outcomes().await;
+                }
+            })
+        }));
+        this
     }
 
     /// Keeps a replica of the queues whenever this node is a founder. Call it once, in the node's runtime.
@@ -111,21 +123,25 @@ impl Replicated {
             {
                 debug!(%error, "the leadership is not handed over");
             }
-
-            // A node that still leads reports even without outcomes of its own. The answer follows the commit of all
-            // outcomes that it has got from the workers of other nodes.
-            let outcomes = QueueHost(&this.node).fenced_outcomes(MAX_LAST_OUTCOMES);
-            if (this.is_elected() || !outcomes.is_empty())
-                && let Err(error) = this.client.report(outcomes).await
-            {
-                debug!(%error, "the last outcomes of replicated jobs are not confirmed");
-            }
+            this.report_last_outcomes().await;
 
             // Each singleton keeps a receiver until it has released its lease, and each relay until its pass is over.
             this.is_stopping.closed().await;
         });
 
         FinalCalls { share: LAST_OUTCOMES_SHARE, calls }
+    }
+
+    /// Has the leader commit the outcomes of this node's workers, because the process is about to exit.
+    async fn report_last_outcomes(&self) {
+        // A node that still leads reports even without outcomes of its own. The answer follows the commit of all
+        // outcomes that it has got from the workers of other nodes.
+        let outcomes = QueueHost(&self.node).fenced_outcomes(MAX_LAST_OUTCOMES);
+        if (self.is_elected() || !outcomes.is_empty())
+            && let Err(error) = self.client.report(outcomes).await
+        {
+            debug!(%error, "the last outcomes of replicated jobs are not confirmed");
+        }
     }
 
     /// Waits until the files are closed. Call it after the node has stopped.

@@ -46,6 +46,7 @@ impl Replicated {
         Some(ReplicaReport {
             has_copy: member.has_replica(&status),
             fault: status.fault,
+            awaits_replica: status.awaits_replica,
             slow_disk: member.group().disk_speed().slowness,
             diverged: status.diverged,
             leader,

@@ -32,10 +32,11 @@ async fn reason_of(queue: &ReplicatedQueue<u32>, id: JobId) -> String {
 async fn a_report_means_the_same_to_a_later_leader() {
     type Report = fn(Job<u32>);
     // Each with the number of the next attempt, if there are several attempts and if there is one.
-    let reports: [(Report, [Option<u32>; 2]); 6] = [
+    let reports: [(Report, [Option<u32>; 2]); 7] = [
         (Job::hand_back, [Some(1), Some(1)]),
         (|job| job.snooze(SECOND), [Some(1), Some(1)]),
         (Job::interrupt, [Some(1), None]),
+        (Job::abort_for_shutdown, [Some(1), None]),
         (Job::retry, [Some(2), None]),
         (|job| job.retry_in(SECOND), [Some(2), None]),
         (|job| job.refuse("no"), [None, None]),
@@ -57,7 +58,7 @@ async fn a_report_means_the_same_to_a_later_leader() {
                 reports[*job as usize].0(job);
             }
 
-            let mut again = [None; 6];
+            let mut again = [None; 7];
             while let Ok(job) = timeout(10 * SECOND, worker.recv()).await {
                 let job = job.unwrap().unwrap();
                 again[*job as usize] = Some(job.attempt());

@@ -178,7 +178,7 @@ async fn a_job_expires_unless_it_is_running() {
     let mut worker = worker(&cluster.node(WORKER), 1).await;
     let ids = queue.push_all([0, 1]).expires_after(5 * SECOND).await.unwrap();
     let pushed = Instant::now();
-    let delayed = queue.push(2).after(LONG / 2).expires_after(SECOND).await.unwrap().id();
+    let delayed = queue.push(2).after(SECOND).expires_after(2 * SECOND).await.unwrap().id();
     let running = next(&mut worker).await;
     assert_eq!(queue.outcome(delayed).await, Ok(JobEnd::Expired));
     assert_eq!(queue.outcome(ids[1]).await, Ok(JobEnd::Expired));

@@ -173,26 +173,26 @@ async fn a_job_that_kills_each_leader_fails_in_the_end() {
 async fn all_disks_are_replaced_in_turn_and_jobs_keep_their_states() {
     let (cluster, queue) = start().await;
     let mut worker = worker(&cluster.node(WORKER), 1).await;
-    queue.push(0).id(JobId(0)).await.unwrap();
-    next(&mut worker).await.refuse("never");
     queue.push(1).id(JobId(1)).await.unwrap();
+    next(&mut worker).await.refuse("never");
+    queue.push(2).id(JobId(2)).await.unwrap();
     let running = next(&mut worker).await;
-    queue.push(2).id(JobId(2)).unique("k").await.unwrap();
-    queue.push(3).id(JobId(3)).after(LONG * 60).await.unwrap();
+    queue.push(3).id(JobId(3)).unique("k").await.unwrap();
+    queue.push(4).id(JobId(4)).after(LONG * 60).await.unwrap();
     queue.pause().await.unwrap();
     for at in FOUNDERS {
         cluster.replace_disk(at).await;
         sleep(Duration::from_secs(20)).await;
     }
     for (id, status) in
-        (0..).zip([JobStatus::Failed, JobStatus::Running, JobStatus::Waiting, JobStatus::Delayed])
+        (1..).zip([JobStatus::Failed, JobStatus::Running, JobStatus::Waiting, JobStatus::Delayed])
     {
         assert_eq!(
             (queue.state(JobId(id)).await, queue.read(JobId(id)).await),
             (Ok(status), Ok(Some(id as u32)))
         );
     }
-    assert_eq!(queue.push(9).unique("k").await.unwrap().id(), JobId(2));
+    assert_eq!(queue.push(9).unique("k").await.unwrap().id(), JobId(3));
     running.done();
     assert_idle(&mut worker).await;
 }

@@ -6,6 +6,7 @@ mod attempts;
 mod backups;
 mod batches;
 mod captured_log;
+mod counted;
 mod deletions;
 mod dispatch;
 mod ends;

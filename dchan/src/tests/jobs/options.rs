@@ -22,11 +22,6 @@ async fn an_option_that_can_have_no_use_gets_a_warning() {
     drop(node.worker::<u32>("q").within(Duration::ZERO));
     assert!(log.has("`within` is 0"));
 
-    node.sender::<u32>("a").attempts(3).at_least_once().await.unwrap();
-    assert!(!log.has("`attempts`"));
-    node.sender::<u32>("b").attempts(3).await.unwrap();
-    assert!(log.has("`attempts` has no effect"));
-
     node.sender::<u32>("c").retry_after(HOUR..=SECOND).await.unwrap();
     assert!(log.has("the end of retry_after"));
 }

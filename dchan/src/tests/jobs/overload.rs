@@ -27,7 +27,7 @@ async fn limit_memory_to(cluster: &Cluster, at: usize, bytes: u64) {
 }
 
 fn heavy(queue: &ReplicatedQueue<u32>, job: u32) -> crate::ReplicatedPush<u32> {
-    queue.push(job).id(JobId(job.into())).unique(format!("{job:04000}"))
+    queue.push(job).id(JobId(u128::from(job) + 1)).unique(format!("{job:04000}"))
 }
 
 /// Pushes until the founders refuse, and returns the number of jobs and the reason.
@@ -217,7 +217,7 @@ async fn jobs_that_fail_with_long_reasons_do_not_outgrow_the_memory() {
     for job in 0..jobs {
         next(&mut worker).await.refuse(format!("{job:0900}"));
     }
-    reaches(&queue, JobId((jobs - 1).into()), JobStatus::Failed).await;
+    reaches(&queue, JobId(jobs.into()), JobStatus::Failed).await;
 
     let failed = queue.jobs(JobState::Failed, None, 1000).await.unwrap();
     assert_eq!(failed[0].reason.as_ref().unwrap().len(), 900);
@@ -374,7 +374,7 @@ async fn a_restore_that_cannot_fit_is_refused_only_for_a_limit_that_was_set_by_h
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_queue_that_is_full_of_failed_jobs_needs_no_more_workers() {
+async fn a_full_queue_is_no_problem_any_more_once_its_job_has_failed() {
     let (cluster, _queue) = start().await;
     let queue = cluster.node(CLIENT).jobs::<u32>("q").at_most(1).await.unwrap();
     let id = queue.push(0).await.unwrap().id();
@@ -384,15 +384,23 @@ async fn a_queue_that_is_full_of_failed_jobs_needs_no_more_workers() {
     next(&mut worker).await.refuse("no");
     queue.outcome(id).await.unwrap();
 
-    let advises_retry = async || {
-        let todo = shown(&cluster, "queue-full").await.todo;
-        if todo.starts_with("Retry or discard") {
-            Ok(())
-        } else {
-            Err(todo)
-        }
-    };
-    Wait::at_most(LONG).until_async("the advice has changed", advises_retry).await;
+    let troubles = cluster.node(CLIENT).overview().next().await.troubles;
+    assert!(troubles.iter().all(|trouble| trouble.kind != "queue-full"), "{troubles:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn failed_jobs_still_count_towards_the_memory() {
+    let (cluster, queue) = start().await;
+    limit_memory(&cluster, 0).await;
+    let (jobs, _) = fill(&queue, 0).await;
+
+    let mut worker = worker(&cluster.node(WORKER), 1).await;
+    for _ in 0..jobs {
+        next(&mut worker).await.refuse("no");
+    }
+    reaches(&queue, JobId(jobs.into()), JobStatus::Failed).await;
+
+    assert!(matches!(heavy(&queue, jobs).await, Err(PushError::Disk { .. })));
 }
 
 #[tokio::test(start_paused = true)]
@@ -538,7 +546,7 @@ async fn remembered_ids_are_named_before_and_after_they_fill_the_memory() {
     remember(10_000, 3500).await;
     let trouble = shown(&cluster, "memory-low").await;
     assert!(trouble.why.contains("remembered ids and idempotency keys"), "{trouble:?}");
-    assert!(trouble.todo.contains("remember for minutes"), "{trouble:?}");
+    assert!(trouble.todo.contains("Let the producers remember for less"), "{trouble:?}");
 
     let (_, reason) = fill(&queue, 0).await;
     assert!(reason.contains("remembered ids") && !reason.contains("Run workers"), "{reason}");

@@ -134,7 +134,8 @@ async fn the_time_of_a_failure_counts_from_the_failure_also_at_another_leader() 
     reaches(&queue, JobId(2), JobStatus::Failed).await;
 
     cluster.kill(leader(&cluster, &queue).await).await;
-    assert_eq!(ids(queue.select().older_than(HOUR)).await, [1, 2, 3]);
+    assert_eq!(ids(queue.select().older_than(HOUR)).await, [1, 3]);
+    assert_eq!(ids(queue.select().newer_than(HOUR)).await, [2]);
     assert_eq!(queue.select().failed_for(HOUR).discard().await, Ok(1));
     assert_eq!(ids(queue.select()).await, [2, 3]);
 }
@@ -164,6 +165,7 @@ async fn a_job_that_has_snoozed_since_its_failure_is_no_retry() {
 
     assert_eq!(ids(queue.select().reason("asked for")).await, [1, 2, 3]);
     assert_eq!(ids(queue.select().retrying()).await, [2, 3]);
+    assert_eq!(ids(queue.select().scheduled()).await, [1, 4]);
 
     queue.pause().await.unwrap();
     assert_eq!(queue.select().reason("asked for").run_now().await, Ok(2));
@@ -213,7 +215,7 @@ async fn cancelling_a_batch_stops_its_running_members_and_names_its_follow_up() 
     let (cluster, queue) = start().await;
     let batch = JobId(17);
     queue.push_all(0..5).batch(batch).await.unwrap();
-    let follow_up = queue.push(99).after_batch(batch).await.unwrap().id();
+    let follow_up = queue.push(99).after_batch(batch).even_if_incomplete().await.unwrap().id();
     let mut worker = worker(&cluster.node(WORKER), 1).await;
     let running = next(&mut worker).await;
     assert_eq!(queue.select().contains("0").discard().await, Ok(0));
@@ -223,6 +225,7 @@ async fn cancelling_a_batch_stops_its_running_members_and_names_its_follow_up() 
     let mut scan = Scan::new(node.replicated().client(), selection);
     assert_eq!(scan.change_all(Change::Cancel).await, Ok(5));
     assert_eq!(scan.progress().follow_ups[0].id, follow_up);
+    assert!(scan.progress().follow_ups[0].even_if_incomplete);
     assert_eq!(queue.select().batch(batch).cancel().await, Ok(0));
 
     timeout(LONG, running.cancelled()).await.unwrap();
@@ -275,6 +278,7 @@ async fn a_selection_that_cannot_be_meant_is_refused() {
         (queue.select().group("").cancel().await, "is empty"),
         (queue.select().batch(JobId(5)).cancel().await, "no batch"),
         (queue.select().state(JobState::Waiting).retry().await, "such a state"),
+        (queue.select().retrying().scheduled().run_now().await, "both retrying and"),
         (queue.select().cancel().await, "one condition"),
     ];
     for (result, cause) in refusals {

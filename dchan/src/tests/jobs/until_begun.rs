@@ -95,7 +95,7 @@ async fn a_job_that_has_begun_or_can_expire_is_replaced() {
 
     // The job that can expire is added in an earlier entry, and then in the same one.
     for is_awaited in [true, false] {
-        let expiring = queue.push(8).unique("page").after(2 * HOUR).expires_after(HOUR);
+        let expiring = queue.push(8).unique("page").after(HOUR).expires_after(2 * HOUR);
         if is_awaited {
             expiring.await.unwrap();
             assert!(is_added(refresh(&queue, 9)).await);

@@ -30,7 +30,10 @@ async fn ids_and_keys_hold_for_the_cluster_until_the_job_is_over() {
     let (cluster, queue) = start().await;
     let other = cluster.node(0).jobs::<u32>("q").keep_outcomes(LONG / 6).await.unwrap();
     let (id, mut worker) = (JobId(7), worker(&cluster.node(WORKER), 1).await);
-    assert_eq!(queue.push(1).id(id).unique("k").await.unwrap(), PushOutcome::Added(id));
+    assert_eq!(
+        queue.push(1).id(id).unique("k").remember(Duration::ZERO).await.unwrap(),
+        PushOutcome::Added(id)
+    );
     let job = next(&mut worker).await;
     let running = PushOutcome::Known { id, state: Some(JobState::Running) };
     assert_eq!(other.push(2).id(id).await.unwrap(), running);
@@ -93,12 +96,12 @@ async fn jobs_that_are_lent_ahead_count_as_waiting_and_yield_to_a_discard_and_a_
     let (cluster, queue) = start().await;
     let mut worker = worker(&cluster.node(WORKER), 1).await;
     for n in 0..4 {
-        queue.push(n).id(JobId(n.into())).await.unwrap();
+        queue.push(n).id(JobId(10 + u128::from(n))).await.unwrap();
     }
     let first = next(&mut worker).await;
     let counts = queue.counts().await.unwrap();
     assert_eq!((counts.running, counts.waiting), (1, 3));
-    assert_eq!(queue.discard(JobId(1)).await, Ok(true));
+    assert_eq!(queue.discard(JobId(11)).await, Ok(true));
     first.done();
     let second = next(&mut worker).await;
     assert_eq!(*second, 2);

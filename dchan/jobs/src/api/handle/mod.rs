@@ -99,8 +99,7 @@ impl<T> ReplicatedQueue<T> {
     ///
     /// This is not atomic: workers can begin the first jobs before the last are added.
     ///
-    /// Each call gives its jobs new ids. Code that can run twice, such as a handler, must set [`ids`](PushAll::ids) and
-    /// [`remember`](PushAll::remember).
+    /// Each call gives its jobs new ids. Code that can run twice, such as a handler, must set [`ids`](PushAll::ids).
     ///
     /// # Errors
     ///
@@ -297,6 +296,9 @@ impl<T> ReplicatedQueue<T> {
 
     /// Makes a failed or delayed job ready immediately, and resets its attempt count.
     ///
+    /// This also runs a [follow-up](ReplicatedPush::after_batch) that has failed because its batch is incomplete, which no
+    /// retry of many jobs does.
+    ///
     /// Returns `false` if the queue has no failed or delayed job with this id, or if that waits for the end of a batch.
     pub async fn retry(&self, job: JobId) -> Result<bool, QueueError> {
         Ok(self.change(QueueChange::Retry(Some(job))).await? > 0)
@@ -344,7 +346,7 @@ impl<T> ReplicatedQueue<T> {
     /// Deletes the queue with its jobs, settings, limits, schedules and subscriptions, and returns the number of deleted
     /// jobs. That is 0 if the queue is gone already.
     ///
-    /// The deleted members of a [batch](ReplicatedPush::batch) count as removed, which can release a follow-up in another
+    /// The deleted members of a [batch](ReplicatedPush::batch) count as removed, which can fail a follow-up in another
     /// queue. Handles stay valid: a later push creates the queue again with the default settings, unless it
     /// [waits for room](ReplicatedPush::wait_for_room).
     ///

@@ -36,7 +36,9 @@ pub struct ReplicatedPush<T> {
     headers: Headers,
     /// Whether the caller has replaced the random id.
     has_own_id: bool,
+    remember: Option<Duration>,
     after_batch: Option<JobId>,
+    runs_if_incomplete: bool,
     waits_for_room: bool,
 }
 
@@ -48,7 +50,9 @@ impl<T> ReplicatedPush<T> {
             push: Push::new(JobId(environment::unique_id())),
             headers: Headers::default(),
             has_own_id: false,
+            remember: None,
             after_batch: None,
+            runs_if_incomplete: false,
             waits_for_room: false,
         }
     }
@@ -86,9 +90,12 @@ impl<T> ReplicatedPush<T> {
 
     /// Deduplicates the job: it is only added if no other job in the queue has this key, which may have up to 4 KiB.
     ///
-    /// A key is free again once its job is done, cancelled or [discarded](ReplicatedQueue::discard). A failed job keeps
-    /// its key. So does a running one, which may miss the change that this push is for: see
+    /// A key is free again once its job is over or has failed for good. If a failed job is retried while another has its
+    /// key, it runs without one. A running job holds its key, and may miss the change that this push is for: see
     /// [`until_begun`](Self::until_begun).
+    ///
+    /// The push fails with [`PushError::Refused`] if the key is blank, or is what programs print for a value that was never
+    /// set, such as `null`, `undefined` or `None`.
     #[doc(alias = "deduplicate")]
     pub fn unique(mut self, key: impl Into<String>) -> Self {
         self.push.job.unique = Some(key.into().into());
@@ -97,7 +104,7 @@ impl<T> ReplicatedPush<T> {
 
     /// Makes the job replace the one that has its [`unique`](Self::unique) key, if that one is waiting or delayed.
     ///
-    /// If that job is running or has failed, it stays and loses its key, and this job is added. Together with
+    /// If that job is running, it stays and loses its key, and this job is added. Together with
     /// [`after`](Self::after), this debounces: the job runs once the pushes have stopped for that long.
     #[doc(alias = "debounce")]
     pub fn replace(mut self) -> Self {
@@ -155,31 +162,35 @@ impl<T> ReplicatedPush<T> {
 
     /// Removes the job if it is still waiting or delayed at this time after its push, also between two attempts. Its
     /// state is then [`Expired`](crate::JobStatus::Expired). An attempt that has begun is not stopped.
+    ///
+    /// The push fails with [`PushError::Refused`] unless this time is longer than the job's delay.
     #[doc(alias = "ttl")]
     pub fn expires_after(mut self, time: Duration) -> Self {
         self.push.options.expires_in = Some(millis(time));
         self
     }
 
-    /// Sets the id of the job. The default is a random id.
+    /// Sets the id of the job, which makes the push safe to repeat. The default is a random id, and the id 0 is refused.
     ///
-    /// The push adds nothing while the queue has a job with this id. The id is free again once that job is done or
-    /// discarded, unless its push has asked to [`remember`](Self::remember) it. If that job is
-    /// [cancelled](ReplicatedQueue::cancel) and its worker is still stopping it, the push waits for up to 10 s, and then
-    /// fails with [`PushError::Disk`]. A job above 256 KiB fails at once.
+    /// The push adds nothing while the queue has a job with this id, and for 15 minutes after that job is done. The id of a
+    /// job that is cancelled, discarded or replaced, or has expired, is free at once. [`remember`](Self::remember) sets
+    /// another time for all of these.
+    ///
+    /// If the job with this id is [cancelled](ReplicatedQueue::cancel) and its worker is still stopping it, the push waits for
+    /// up to 10 s, and then fails with [`PushError::Disk`]. A job above 256 KiB fails at once.
     pub fn id(mut self, id: JobId) -> Self {
         self.push.job.id = id;
         self.has_own_id = true;
         self
     }
 
-    /// Keeps the [id](Self::id) taken for this long after the job is done or discarded. The id then serves as an
-    /// idempotency key, for example in a transactional outbox.
+    /// Keeps the [id](Self::id) taken for this long after the job is over, whether it is done or was removed. With zero, the
+    /// id is free at once.
     ///
     /// Each remembered id takes about 180 bytes of memory on each founder.
     #[doc(alias = "idempotency")]
     pub fn remember(mut self, time: Duration) -> Self {
-        self.push.job.remember = millis(time);
+        self.remember = Some(time);
         self
     }
 
@@ -200,15 +211,51 @@ impl<T> ReplicatedPush<T> {
 
     /// Closes a [`Batch`](crate::Batch), and makes the job its follow-up.
     ///
-    /// The job is delayed until the batch ends, which is when no member is waiting, delayed or running, whether or not some
-    /// have failed. A batch without members ends at once. A second follow-up is [`Known`](PushOutcome::Known), unless the
-    /// first was removed before the end. The bound of the queue does not refuse a follow-up.
+    /// The job is delayed until the batch ends, which is when no member is waiting, delayed or running. A batch without
+    /// members ends at once.
+    ///
+    /// If a member has failed or was removed, the follow-up fails without running, and its reason says so. Retrying a member
+    /// makes it wait again, and [`ReplicatedQueue::retry`] with its id forces it to run. See also
+    /// [`even_if_incomplete`](Self::even_if_incomplete).
+    ///
+    /// A second follow-up is [`Known`](PushOutcome::Known), unless the first was removed before it could run. The bound of
+    /// the queue does not refuse a follow-up.
     ///
     /// The push fails with [`PushError::Refused`] if it has an id, a unique key, a delay, an expiry or a batch.
     #[doc(alias = "callback")]
     pub fn after_batch(mut self, batch: JobId) -> Self {
         self.after_batch = Some(batch);
         self
+    }
+
+    /// Lets a [follow-up](Self::after_batch) run at the end of its batch even if members have failed or were removed, for
+    /// example to clean up or to report. [`Batch::counts`](crate::Batch::counts) tells it how the members have ended.
+    ///
+    /// The push fails with [`PushError::Refused`] if it is no follow-up.
+    pub fn even_if_incomplete(mut self) -> Self {
+        self.runs_if_incomplete = true;
+        self
+    }
+
+    /// Completes the push from the options that depend on each other, or says why they do not fit together.
+    fn resolve_options(&mut self) -> Result<(), &'static str> {
+        let Some(batch) = self.after_batch else {
+            if self.runs_if_incomplete {
+                return Err("`even_if_incomplete` needs `after_batch`");
+            }
+            self.push.set_memory(self.has_own_id, self.remember);
+            return Ok(());
+        };
+
+        if self.has_own_id || self.push.role.is_some() {
+            return Err(FOLLOW_UP_OPTIONS);
+        }
+
+        // The batch remembers its follow-up. A remembered id would keep a removed one from being replaced.
+        self.push.job.id = batch.child(FOLLOW_UP_LABEL);
+        self.push.role = Some(Role::FollowUp(batch));
+        self.push.supplement.needs_complete_batch = !self.runs_if_incomplete;
+        Ok(())
     }
 }
 
@@ -252,23 +299,18 @@ impl<T: Serialize + Send + 'static> IntoFuture for ReplicatedPush<T> {
     type Output = Result<PushOutcome, PushError<T>>;
     type IntoFuture = Pin<Box<dyn Future<Output = Self::Output> + Send>>;
 
-    fn into_future(self) -> Self::IntoFuture {
-        let Self { queue, job, mut push, headers, has_own_id, after_batch, waits_for_room } = self;
+    fn into_future(mut self) -> Self::IntoFuture {
+        let resolved = self.resolve_options();
+        let remembers_random_id = self.push.job.remember > 0 && !self.has_own_id;
+
+        let Self { queue, job, push, headers, waits_for_room, .. } = self;
         Box::pin(async move {
-            if push.job.remember > 0 && !has_own_id {
+            if remembers_random_id {
                 queue.client().warn(queue.name(), warnings::REMEMBERS_RANDOM_ID);
             }
             headers.check().map_err(PushError::Headers)?;
-
-            if let Some(batch) = after_batch {
-                if has_own_id || push.role.is_some() {
-                    return Err(PushError::Refused { job, reason: FOLLOW_UP_OPTIONS.into() });
-                }
-                push.role = Some(Role::FollowUp(batch));
-
-                // The batch remembers its follow-up. A remembered id would keep a removed one from being replaced.
-                push.job.id = batch.child(FOLLOW_UP_LABEL);
-                push.job.remember = 0;
+            if let Err(reason) = resolved {
+                return Err(PushError::Refused { job, reason: reason.into() });
             }
 
             begin(&queue, job, push, headers, waits_for_room).await
@@ -298,6 +340,8 @@ impl ClientError {
             Self::AtBound(reason) => PushError::Full { job, reason },
             Self::TooLarge { size, limit } => PushError::TooLarge { job, size, limit },
             Self::Unable(reason) | Self::Refused(reason) => PushError::Refused { job, reason },
+            Self::Skipped => PushError::Skipped { job },
+            Self::MixedDelays => PushError::Refused { job, reason: self.to_string() },
         }
     }
 }

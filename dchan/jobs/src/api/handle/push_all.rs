@@ -25,9 +25,9 @@ use tracing::warn;
 use super::push;
 use crate::{
     Priority, PushError, PushOutcome, ReplicatedQueue,
-    client::list::{SKIPPED, as_list},
+    client::list::as_list,
     entry::{Role, millis},
-    options::warnings,
+    options::{doubtful::check_id, warnings},
     protocol::{MAX_BUNDLE_COMMANDS, MAX_BUNDLES_IN_FLIGHT},
     push::Push,
 };
@@ -48,6 +48,7 @@ pub struct PushAll<T> {
     push: Push,
     /// The id from which those of the jobs are derived.
     base: Option<JobId>,
+    remember: Option<Duration>,
     waits_for_room: bool,
 }
 
@@ -64,13 +65,20 @@ pub struct PushAllError<T> {
 
 impl<T> PushAll<T> {
     pub(crate) fn new(queue: ReplicatedQueue<T>, jobs: VecDeque<T>) -> Self {
-        Self { queue, jobs, push: Push::new(JobId(0)), base: None, waits_for_room: false }
+        Self {
+            queue,
+            jobs,
+            push: Push::new(JobId(0)),
+            base: None,
+            remember: None,
+            waits_for_room: false,
+        }
     }
 
     /// Gives the job at position n, from 0, the id `base.child("n")`, with n in decimal.
     ///
-    /// Together with [`remember`](Self::remember), this makes the push safe to repeat: it adds only the jobs that the queue
-    /// does not know. **Repeat the whole list, never its rest, and give each list its own base.** A job is otherwise taken
+    /// This makes the push safe to repeat: it adds only the jobs whose [ids](crate::ReplicatedPush::id) the queue does not
+    /// know. **Repeat the whole list, never its rest, and give each list its own base.** A job is otherwise taken
     /// for the one that had its position before, and is not added. A warning counts the jobs that were known,
     /// unless the queue [is full](PushAllError::is_full).
     pub fn ids(mut self, base: JobId) -> Self {
@@ -80,7 +88,7 @@ impl<T> PushAll<T> {
 
     /// Has the queue [remember](crate::ReplicatedPush::remember) each of the [`ids`](Self::ids) after its job is over.
     pub fn remember(mut self, time: Duration) -> Self {
-        self.push.job.remember = millis(time);
+        self.remember = Some(time);
         self
     }
 
@@ -142,8 +150,18 @@ impl<T> PushAll<T> {
 
 impl<T: Serialize + Send + 'static> PushAll<T> {
     async fn run(mut self) -> Result<Vec<JobId>, PushAllError<T>> {
+        self.push.set_memory(self.base.is_some(), self.remember);
         if self.push.job.remember > 0 && self.base.is_none() {
             self.queue.client().warn(self.queue.name(), warnings::REMEMBERS_RANDOM_ID);
+        }
+
+        // The ids of the jobs no longer show that their base is nil.
+        if let Some(base) = self.base
+            && let Err(reason) = check_id("the base of the ids", base)
+            && let Some(job) = self.jobs.pop_front()
+        {
+            let errors = vec![PushError::Refused { job, reason }];
+            return Err(PushAllError { added: Vec::new(), errors, unsent: self.jobs.into() });
         }
 
         let mut position = 0;
@@ -181,9 +199,7 @@ impl<T: Serialize + Send + 'static> PushAll<T> {
                         known += usize::from(matches!(outcome, PushOutcome::Known { .. }));
                         added.push(outcome.id());
                     }
-                    Err(PushError::Refused { job, reason }) if reason == SKIPPED => {
-                        unsent.push(job)
-                    }
+                    Err(PushError::Skipped { job }) => unsent.push(job),
                     Err(error) => errors.push(error),
                 }
             }
@@ -258,9 +274,8 @@ impl<T> fmt::Debug for PushAll<T> {
 }
 
 impl<T> PushAllError<T> {
-    /// Returns whether all errors are [`PushError::Full`]. With [`ids`](PushAll::ids) and
-    /// [`remember`](PushAll::remember), a later repeat of the whole list adds as many further jobs as fit by then. To add all
-    /// of them, use [`wait_for_room`](PushAll::wait_for_room) instead.
+    /// Returns whether all errors are [`PushError::Full`]. With [`ids`](PushAll::ids), a later repeat of the whole list
+    /// adds as many further jobs as fit by then. To add all of them, use [`wait_for_room`](PushAll::wait_for_room) instead.
     pub fn is_full(&self) -> bool {
         self.errors.iter().all(|error| matches!(error, PushError::Full { .. }))
     }

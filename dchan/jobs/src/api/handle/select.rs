@@ -26,8 +26,8 @@ use crate::{
 /// # Errors
 ///
 /// [`QueueError::Refused`] means that nothing has changed, because a text is empty, no age fits, the queue or the batch is
-/// unknown, or the change is not for jobs in the selected state. A change that fails partway returns
-/// [`QueueError::Unconfirmed`] with the number of jobs so far, and is safe to repeat.
+/// unknown, or the change is not for jobs in the selected state, or [is ambiguous](Self::run_now). A change that fails
+/// partway returns [`QueueError::Unconfirmed`] with the number of jobs so far, and is safe to repeat.
 ///
 /// # Cancel safety
 ///
@@ -64,18 +64,21 @@ impl JobSelection {
     /// `{"version":7}`, in whose strings a quote is `\"`. Upper and lower case differ. Jobs above 256 KiB are sent to this
     /// node to be searched, one at a time.
     ///
-    /// The text may be as `dchan jobs` or the dashboard shows it: cut with `…`, with escapes such as `\n`, or indented.
+    /// The text may be as `dchan jobs` or the dashboard shows it: cut with `…`, with escapes such as `\n`, or indented. So
+    /// white space in it matches any run of white space in the content.
     pub fn contains(self, text: impl Into<String>) -> Self {
         self.and(Condition::Contains(text.into()))
     }
 
-    /// Selects only the members of this [batch](crate::ReplicatedPush::batch). Its follow-up is no member, and begins
-    /// once all members are over or removed.
+    /// Selects only the members of this [batch](crate::ReplicatedPush::batch). Its follow-up is no member.
     pub fn batch(self, id: JobId) -> Self {
         self.and(Condition::Batch(id))
     }
 
-    /// Selects only the jobs that were pushed at least this long ago. Ages are whole seconds, by the leader's clock.
+    /// Selects only the jobs of at least this age.
+    ///
+    /// The age of a failed job counts [from its failure](Self::failed_for). That of any other counts from its push, in whole
+    /// seconds by the leader's clock.
     pub fn older_than(self, age: Duration) -> Self {
         self.and(Condition::OlderThan(age))
     }
@@ -85,18 +88,21 @@ impl JobSelection {
         self.and(Condition::NewerThan(age))
     }
 
-    /// Selects only the jobs that have failed for good at least this long ago, however long before that they were pushed.
+    /// Selects only the jobs that have failed for good at least this long ago.
     ///
-    /// An imported job counts from its import, and a restored one at most from the beginning of its new cluster.
+    /// Imports and restores keep that time, unless the export or the backup was made by dchan 0.8 or earlier.
     pub fn failed_for(self, time: Duration) -> Self {
         self.and(Condition::FailedFor(time))
     }
 
-    /// Selects only the delayed jobs that wait after a failed attempt, and not those that were pushed or snoozed for later.
-    ///
-    /// A job that has failed and then snoozed counts too, once the rest of its delay is no longer than its backoff.
+    /// Selects only the delayed jobs that wait after a failed attempt, or because no worker could decode them.
     pub fn retrying(self) -> Self {
         self.and(Condition::Retrying)
+    }
+
+    /// Selects only the delayed jobs that were pushed or snoozed for later.
+    pub fn scheduled(self) -> Self {
+        self.and(Condition::Scheduled)
     }
 
     /// Returns the number of selected jobs.
@@ -114,6 +120,8 @@ impl JobSelection {
     }
 
     /// Makes the selected jobs that have failed for good ready, with all their attempts. Returns their number.
+    ///
+    /// It leaves out the follow-ups of incomplete batches, which only [`ReplicatedQueue::retry`] forces to run.
     pub async fn retry(&self) -> Result<usize, QueueError> {
         self.change(Change::Retry).await
     }
@@ -121,7 +129,8 @@ impl JobSelection {
     /// Ends the delays of the selected jobs, and returns their number. They keep their attempts and their expiry, and a
     /// follow-up goes on waiting for its batch.
     ///
-    /// With a [`reason`](Self::reason), this is only for the jobs that are [`retrying`](Self::retrying).
+    /// It is refused if the selection has both [`retrying`](Self::retrying) and [`scheduled`](Self::scheduled) jobs: add one of
+    /// these conditions. A [`reason`](Self::reason) without either means `retrying`.
     pub async fn run_now(&self) -> Result<usize, QueueError> {
         self.change(Change::RunNow).await
     }

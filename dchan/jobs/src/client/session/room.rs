@@ -17,7 +17,7 @@ use tracing::warn;
 
 use super::{Caller, Session};
 use crate::{
-    client::{ClientError, leader_search::Attempts, list},
+    client::{ClientError, leader_search::Attempts},
     entry::millis,
     protocol::{Action, Answer, Attempt, Command, MAX_BUNDLE_COMMANDS, Request, RoomRequest},
 };
@@ -143,7 +143,7 @@ impl Line {
             && let Some((mut command, mut caller)) = self.take_next()
         {
             if caller.has_left() {
-                caller.answer(Err(list::skipped()));
+                caller.answer(Err(ClientError::Skipped));
                 continue;
             }
 
@@ -170,7 +170,7 @@ impl Line {
 
         for place in places {
             if let Some((_, caller)) = self.parked.remove(&place) {
-                caller.answer(Err(list::skipped()));
+                caller.answer(Err(ClientError::Skipped));
             }
         }
 
@@ -307,7 +307,7 @@ impl LineTask {
         self.with_line(|line| {
             while let Some((_, caller)) = line.take_next() {
                 let error = if caller.is_skipped() {
-                    list::skipped()
+                    ClientError::Skipped
                 } else {
                     error.clone()
                 };

@@ -210,6 +210,21 @@ async fn a_job_that_the_founders_refuse_stays_and_holds_up_no_other() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn jobs_move_with_ids_and_keys_that_a_new_push_must_not_have() {
+    let root = tempfile::tempdir().unwrap();
+    let mut writer = writer(root.path(), HOME);
+    writer.push(0, "nil id");
+    writer.push_with_key(1, "unset key", Some("null"));
+    let dir = writer.close();
+
+    let cluster = start(root.path()).await;
+    until_moved(&dir).await;
+    let jobs = open(&cluster).await.jobs(JobState::Waiting, None, 100).await.unwrap();
+    let moved: Vec<_> = jobs.iter().map(|job| (job.id.0, job.unique.as_deref())).collect();
+    assert_eq!(moved, [(0, None), (1, Some("null"))]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_damaged_queue_is_refused_and_untouched() {
     let root = tempfile::tempdir().unwrap();
     let mut writer = writer(root.path(), HOME);
