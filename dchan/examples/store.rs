@@ -56,8 +56,7 @@ async fn serve(node: &Node) -> Result<Server, OpenError> {
             }
         }
     };
-    // Each server applies the requests of one client in the order of its calls.
-    node.serve("store", handler).ordered().await
+    node.serve("store", handler).await
 }
 
 struct Store(Client<Request, Entry>);
@@ -89,7 +88,6 @@ impl Store {
     /// Sends the request to all servers, and returns the newest entry among the first majority to
     /// reply.
     async fn ask(&self, request: Request) -> Result<Entry, QuorumError<Entry>> {
-        // Without `out_of`, the quorum would shrink when servers are down.
         let answers = self.0.call_all(request).out_of(SERVERS).majority().await?;
         Ok(answers.into_iter().map(|(_, entry)| entry).max().unwrap_or_default())
     }

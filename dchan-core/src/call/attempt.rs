@@ -100,6 +100,7 @@ impl CallSettings {
             id: call.waiting.id,
             within,
             trace: self.trace.as_ref().map(|trace| trace.parent.clone()),
+            is_to_all: self.is_quorum_decided.is_some(),
             body,
         }
     }
@@ -123,6 +124,8 @@ pub(super) struct OpenRequest<'a> {
     /// The request in the lane of the first server that got it. `None` while there is nothing to cancel: before the
     /// request is sent, and after it has ended.
     sent: Option<OpenCall>,
+    /// Whether the server has marked its answer as an `Err`.
+    pub(super) has_answered_err: bool,
 }
 
 impl<'a> OpenRequest<'a> {
@@ -134,7 +137,7 @@ impl<'a> OpenRequest<'a> {
         receipt: Arc<ReceiptCell>,
     ) -> Self {
         let waiting = calls.register(settings.deadline);
-        Self { calls, router, settings, waiting, receipt, sent: None }
+        Self { calls, router, settings, waiting, receipt, sent: None, has_answered_err: false }
     }
 
     /// Wraps the application's request in a message for a server of `destination`.

@@ -240,7 +240,7 @@ impl Calls {
             Status::TooLarge { .. } => {
                 self.waiting.answer(id, || Answer::Encoded(status, body));
             }
-            Status::Answered | Status::Panicked | Status::Unencodable => {
+            Status::Answered | Status::AnsweredErr | Status::Panicked | Status::Unencodable => {
                 let make_answer = || match announced_type {
                     Some(announced_type) => Answer::Announced(status, body, announced_type),
                     None => Answer::Encoded(status, body),

@@ -21,10 +21,11 @@ use tokio::{
 use super::{
     Answers, CallError, Calls, PendingCall, Request,
     attempt::{CallSettings, OpenRequest, new_receipt},
-    error::error_of,
+    error::{error_of, with_tags},
     given_up::Reporter,
     pending::Options,
     retries::RetryBudget,
+    scatter_gather::Reply,
 };
 use crate::{
     channel::Sender,
@@ -55,6 +56,8 @@ pub struct Client<Req, Resp> {
 /// The state shared by all clones of a client.
 pub(super) struct Service<Req, Resp> {
     pub(super) name: String,
+    /// What errors call the servers: the name of the service, with the tags that the client requires.
+    pub(super) servers: String,
     pub(super) sender: Sender<Request<Req>>,
     pub(super) calls: Arc<Calls>,
     budget: RetryBudget,
@@ -86,8 +89,14 @@ impl<Req, Resp> Client<Req, Resp> {
     pub(crate) fn new(name: &str, sender: Sender<Request<Req>>, calls: Arc<Calls>) -> Self {
         calls.listen();
 
-        let budget = RetryBudget::new();
-        let service = Service { name: name.into(), sender, calls, budget, answer: PhantomData };
+        let service = Service {
+            name: name.into(),
+            servers: with_tags(name, &sender.router().choice),
+            sender,
+            calls,
+            budget: RetryBudget::new(),
+            answer: PhantomData,
+        };
         Self { service: Arc::new(service) }
     }
 
@@ -134,13 +143,15 @@ where
     /// Answers are returned in the order in which they arrive. A server that is lost counts as an error immediately.
     ///
     /// All servers get the requests of a client's `call_all`s in the same order, even if several tasks make them.
-    /// They neither overtake the client's earlier [`call`](Self::call)s, nor are overtaken by later ones. An
-    /// [ordered](crate::OpenServer::ordered) server also begins its handlers in that order.
+    /// They neither overtake the client's earlier [`call`](Self::call)s, nor are overtaken by later ones.
+    ///
+    /// Each handler runs up to its first suspension, the first `.await` that has to wait, before the server begins the
+    /// next request of the calling process. Replicas that apply a request before that point stay equal.
     ///
     /// ```
     /// # use dchan_core::{Client, QuorumError};
     /// # async fn example(votes: Client<u64, bool>) -> Result<(), QuorumError<bool>> {
-    /// let votes = votes.call_all(7).majority().await?;
+    /// let votes = votes.call_all(7).out_of(3).majority().await?;
     /// # Ok(()) }
     /// ```
     pub fn call_all(&self, request: Req) -> Answers<Resp> {
@@ -153,7 +164,7 @@ where
         };
         let service = self.service.clone();
 
-        Answers::new(router, reporter, move |target, settings, receipt| {
+        Answers::new(router, reporter, service.servers.clone(), move |target, settings, receipt| {
             let service = service.clone();
             let request = request.clone();
             Box::pin(async move {
@@ -310,7 +321,7 @@ where
         mut settings: CallSettings,
         server: Target,
         receipt: Arc<ReceiptCell>,
-    ) -> Result<Resp, CallError> {
+    ) -> Result<Reply<Resp>, CallError> {
         let span = settings.begin_span(self.sender.name());
         let router = self.sender.shared_router();
         let mut call = OpenRequest::new(&self.calls, router, &settings, receipt);
@@ -333,7 +344,7 @@ where
         };
 
         span.end(answer.as_ref().err().map(CallError::kind));
-        answer
+        Ok(Reply { answer: answer?, is_err: call.has_answered_err })
     }
 
     /// Puts a request into the lane to `server`, behind all that wait for it.
@@ -349,11 +360,12 @@ where
         let sent = queues.try_send(call, &mut message, server);
         if sent == Err(Unassigned::Full) {
             // Boxed, because few calls wait here.
-            let waiting = queues.enqueue(call, Box::new(message), server, &self.name, self.clone());
+            let waiting =
+                queues.enqueue(call, Box::new(message), server, &self.servers, self.clone());
             return Either::Right(Box::pin(waiting));
         }
 
-        let sent = sent.map_err(|why| error_of(&self.name, why, &message));
+        let sent = sent.map_err(|why| error_of(&self.servers, why, &message));
         Either::Left(async move {
             // The first poll ends here. It holds a lock that the client's other calls need, and its waker is a dummy,
             // so the wait for the answer would have to register twice.
@@ -390,7 +402,7 @@ where
 
     /// Returns the error for a call that finds no server.
     pub(super) fn no_server(&self) -> CallError {
-        CallError::NoServer { name: self.name.clone() }
+        CallError::NoServer { name: self.servers.clone() }
     }
 
     /// Waits until a server of `destination` has capacity, and puts the request into its lane. Returns an error if
@@ -406,7 +418,7 @@ where
         let assigned = self.sender.router().assign_to(&destination, &mut message);
         if !matches!(assigned, Err(Unassigned::Full)) {
             return Either::Left(ready(
-                assigned.map_err(|why| error_of(&self.name, why, &message)),
+                assigned.map_err(|why| error_of(&self.servers, why, &message)),
             ));
         }
 
@@ -433,8 +445,8 @@ where
         };
 
         match waited {
-            Ok(assigned) => assigned.map_err(|why| error_of(&self.name, why, message)),
-            Err(_late) => Err(settings.busy(&self.name)),
+            Ok(assigned) => assigned.map_err(|why| error_of(&self.servers, why, message)),
+            Err(_late) => Err(settings.busy(&self.servers)),
         }
     }
 

@@ -29,6 +29,8 @@ pub(crate) struct Request<T> {
     pub(super) within: Option<TimeLeft>,
     /// The trace context of the call, in the format of the W3C `traceparent` header.
     pub(super) trace: Option<String>,
+    /// Whether the call goes to all servers. Its handler then begins in order, and an `Err` is [marked](Status::AnsweredErr).
+    pub(super) is_to_all: bool,
     pub(super) body: T,
 }
 
@@ -101,6 +103,8 @@ pub(super) enum Status {
     SenderLost,
     /// The answer has `len` bytes, and may have `max`.
     TooLarge { len: u64, max: u64 },
+    /// The answer to a call to all servers is in the body, and is an `Err`, which a quorum does not count.
+    AnsweredErr,
 }
 
 /// A [`Response`] whose body is not decoded.

@@ -5,7 +5,7 @@ use std::{fmt, time::Duration};
 use crate::{
     NodeId,
     lane::EncodeFault,
-    router::{Outgoing, Unassigned},
+    router::{Choice, Outgoing, Unassigned},
 };
 
 /// The error returned when a call produces no answer.
@@ -18,13 +18,13 @@ pub enum CallError {
     /// The service had no server for [`Times::suspect`](crate::Times::suspect) (750 ms by default).
     #[error("no server of {name:?}")]
     NoServer {
-        /// The name of the service.
+        /// The name of the service. The tags of [`only`](crate::OpenClient::only) follow it, as in `prices (tag zone=a)`.
         name: String,
     },
     /// No server accepted the request before the call timed out. All servers were busy or unreachable.
     #[error("all servers of {name:?} were busy or out of reach for {within:?}")]
     Busy {
-        /// The name of the service.
+        /// The name of the service, with the tags of [`only`](crate::OpenClient::only) as in [`NoServer`](Self::NoServer).
         name: String,
         /// The timeout of the call.
         within: Duration,
@@ -146,6 +146,17 @@ impl CallError {
     }
 }
 
+/// Returns the name of a service, followed by the tags that its client requires. A misspelt tag would otherwise look like a
+/// service that is down.
+pub(super) fn with_tags(name: &str, choice: &Choice) -> String {
+    let tags: Vec<_> = choice.tags().map(|(key, value)| format!("{key}={value}")).collect();
+    match &tags[..] {
+        [] => name.into(),
+        [tag] => format!("{name} (tag {tag})"),
+        tags => format!("{name} (tags {})", tags.join(", ")),
+    }
+}
+
 /// Converts the reason why no lane accepted a request to the service `name` into the error of the call.
 pub(super) fn error_of(name: &str, why: Unassigned, message: &Outgoing) -> CallError {
     match why {
@@ -178,7 +189,7 @@ pub struct QuorumError<Resp> {
     pub servers: usize,
     /// The answers that arrived.
     pub answers: Vec<(NodeId, Resp)>,
-    /// How many of the answers did not [count](crate::Answers::counting). They are the last ones in `answers`.
+    /// How many of the answers did not [count](crate::Answers#what-counts). They are the last ones in `answers`.
     pub uncounted: usize,
     /// The errors of the servers that failed to answer.
     pub errors: Vec<(NodeId, CallError)>,
@@ -224,28 +235,33 @@ impl<Resp> fmt::Display for QuorumError<Resp> {
 impl<Resp> std::error::Error for QuorumError<Resp> {}
 
 /// Why a quorum fails before any server is asked.
-#[derive(Clone, Copy, Debug, thiserror::Error)]
+#[derive(Clone, Debug, thiserror::Error)]
 pub(super) enum InvalidQuorum {
-    #[error("this node knows of no server")]
-    NoServer,
+    #[error("this node knows of no server of {name:?}")]
+    NoServer { name: String },
     /// Among more servers than the quorum was computed for, two quorums may not overlap.
     #[error("this node knows of more servers ({known}) than `out_of({max_servers})` allows")]
     TooManyServers { known: usize, max_servers: usize },
-    #[error("a quorum needs {needed} servers, but this node knows of only {known}")]
-    TooFewServers { known: usize, needed: usize },
+    #[error("a quorum of {name:?} needs {needed} servers, but this node knows of only {known}")]
+    TooFewServers { name: String, known: usize, needed: usize },
     #[error("`at_least(0)` is no quorum: expected 1 or more")]
     Empty,
 }
 
 impl InvalidQuorum {
-    /// Checks a quorum of `needed` among the `known` servers, which was computed for at most `max_servers`.
-    pub(super) fn check(needed: usize, known: usize, max_servers: usize) -> Result<(), Self> {
+    /// Checks a quorum of `needed` among the `known` servers of `name`, which was computed for at most `max_servers`.
+    pub(super) fn check(
+        name: &str,
+        needed: usize,
+        known: usize,
+        max_servers: usize,
+    ) -> Result<(), Self> {
         if known == 0 {
-            Err(Self::NoServer)
+            Err(Self::NoServer { name: name.into() })
         } else if known > max_servers {
             Err(Self::TooManyServers { known, max_servers })
         } else if known < needed {
-            Err(Self::TooFewServers { known, needed })
+            Err(Self::TooFewServers { name: name.into(), known, needed })
         } else if needed == 0 {
             Err(Self::Empty)
         } else {

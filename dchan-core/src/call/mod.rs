@@ -18,9 +18,9 @@
 //! 2. `client` opens a request (`attempt`), registers it in the table of `waiting` calls, and sends it. A request
 //!    for one particular server may wait in `server_queues`, and `given_up` reports it if it is lost after a quorum.
 //! 3. `server` receives the request and calls the handler, and `handling` polls the handler to its end. Meanwhile,
-//!    `running` lets the caller cancel the handler. An ordered server begins its handlers in `turns`.
-//! 4. `answerer` sends the answer, in the server's lane of `answer_lanes`. In the calling process, `answers` receives it
-//!    and passes it to the waiting call.
+//!    `running` lets the caller cancel the handler. Handlers that must begin in order do so in `turns`.
+//! 4. `answerer` sends the answer, in the server's lane of `answer_lanes`. For a quorum, `err_probe` finds out whether it
+//!    is an `Err`. In the calling process, `answers` receives it and passes it to the waiting call.
 //! 5. `outcome` turns the answer, the timeout or the loss of the server into the result of the call.
 
 mod answer_lanes;
@@ -31,6 +31,7 @@ mod calls;
 mod client;
 mod context;
 mod envelope;
+mod err_probe;
 mod error;
 mod given_up;
 mod handling;

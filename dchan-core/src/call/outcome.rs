@@ -35,7 +35,7 @@ where
                     return Err(CallError::TimedOut { within });
                 }
                 // The request never left its lane. `Busy` tells the caller that a retry is safe.
-                return Err(CallError::Busy { name: self.name.clone(), within });
+                return Err(call.settings.busy(&self.servers));
             }
             // A stopping node clears its table of waiting calls.
             Err(_cleared) => {
@@ -47,7 +47,13 @@ where
 
         match answer.read(self.sender.namespace(), self.sender.host()) {
             (Status::Answered, Some(answer)) => Ok(answer),
-            (Status::Answered, None) => Err(CallError::WrongAnswer { is_encoded: true }),
+            (Status::AnsweredErr, Some(answer)) => {
+                call.has_answered_err = true;
+                Ok(answer)
+            }
+            (Status::Answered | Status::AnsweredErr, None) => {
+                Err(CallError::WrongAnswer { is_encoded: true })
+            }
             (Status::Panicked, _) => Err(CallError::Panicked),
             (Status::TooLarge { len, max }, _) => Err(CallError::AnswerTooLarge { len, max }),
             // The status is `Unencodable`, because notifications never reach this point.

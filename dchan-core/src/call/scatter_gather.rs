@@ -2,13 +2,13 @@
 
 use std::{
     fmt,
-    future::ready,
+    future::{poll_fn, ready},
     pin::Pin,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
     },
-    task::{Context, Poll},
+    task::{Context, Poll, ready},
     time::Duration,
 };
 
@@ -28,7 +28,17 @@ use crate::{
 };
 
 /// The call to one server. Its first poll sends or queues the request, and a second one must follow.
-type ServerCall<Resp> = BoxFuture<'static, (NodeId, Result<Resp, CallError>)>;
+type ServerCall<Resp> = BoxFuture<'static, ServerOutcome<Resp>>;
+
+/// The node of a server, and how its call has ended.
+type ServerOutcome<Resp> = (NodeId, Result<Reply<Resp>, CallError>);
+
+/// The answer of one server.
+pub(super) struct Reply<Resp> {
+    pub(super) answer: Resp,
+    /// Whether the answer is an `Err`. Only the server can tell, because the client cannot serialize a `Resp`.
+    pub(super) is_err: bool,
+}
 
 /// Creates the call to one server.
 type CallServer<Resp> = dyn Fn(Target, CallSettings, Arc<ReceiptCell>) -> ServerCall<Resp> + Send;
@@ -51,6 +61,13 @@ enum Stragglers {
 ///
 /// The request is sent when this value is first polled. Dropping it cancels the calls that have not been answered.
 ///
+/// `HAS_TOTAL` says whether [`out_of`](Self::out_of) has set the number of servers, which `majority` needs.
+///
+/// # What counts
+///
+/// `majority`, `at_least` and `all` count every answer but an `Err` that the handler has returned, also in a `Box` or a
+/// newtype. [`counting`](Self::counting) replaces this rule.
+///
 /// # Slow servers
 ///
 /// `majority`, `at_least` and `all` leave out no server, even if they fail. When they return, a request that waits for a
@@ -62,15 +79,32 @@ enum Stragglers {
 /// no room, times out or loses its server is given up. The node
 /// [counts](crate::Metrics::quorum_requests_given_up) that, and logs a warning for each such server once a minute.
 #[must_use = "servers are asked when this is awaited"]
-pub struct Answers<Resp> {
+pub struct Answers<Resp, const HAS_TOTAL: bool = false> {
+    gathering: Gathering<Resp>,
+}
+
+/// Implemented by the [`Answers`] whose number of servers is set. It gives the compiler's error for the others.
+#[diagnostic::on_unimplemented(
+    message = "`majority()` needs the total number of servers",
+    label = "call `.out_of(n)` before `.majority()`",
+    note = "a majority of the servers that happen to be known could be the only one that is left"
+)]
+pub trait HasTotal {}
+
+impl<Resp> HasTotal for Answers<Resp, true> {}
+
+/// The calls to all servers.
+struct Gathering<Resp> {
     /// `None` once the calls have been created.
     ask: Option<Box<CallServer<Resp>>>,
     router: Arc<Router>,
     reporter: Reporter,
+    /// What errors call the servers.
+    name: String,
     targets: Vec<Target>,
     /// The deadlines and receipts of the requests whose servers have not answered.
     unanswered: Vec<(Target, Instant, Arc<ReceiptCell>)>,
-    /// `None` if every answer counts.
+    /// The caller's own rule for which answers count.
     counts: Option<Box<Counts<Resp>>>,
     asked: FuturesUnordered<ServerCall<Resp>>,
     within: Option<Duration>,
@@ -80,10 +114,10 @@ pub struct Answers<Resp> {
     is_quorum_decided: Arc<AtomicBool>,
 }
 
-impl<Resp> fmt::Debug for Answers<Resp> {
+impl<Resp, const HAS_TOTAL: bool> fmt::Debug for Answers<Resp, HAS_TOTAL> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Answers")
-            .field("servers", &self.targets.len())
+            .field("servers", &self.gathering.targets.len())
             .finish_non_exhaustive()
     }
 }
@@ -92,39 +126,43 @@ impl<Resp: Send + 'static> Answers<Resp> {
     pub(super) fn new(
         router: Arc<Router>,
         reporter: Reporter,
+        name: String,
         ask: impl Fn(Target, CallSettings, Arc<ReceiptCell>) -> ServerCall<Resp> + Send + 'static,
     ) -> Self {
-        Self {
+        let gathering = Gathering {
             ask: Some(Box::new(ask)),
             targets: router.targets(),
             router,
             reporter,
+            name,
             unanswered: Vec::new(),
             counts: None,
             asked: FuturesUnordered::new(),
             within: None,
             out_of: None,
             is_quorum_decided: Arc::default(),
-        }
+        };
+        Self { gathering }
     }
+}
 
+impl<Resp: Send + 'static, const HAS_TOTAL: bool> Answers<Resp, HAS_TOTAL> {
     /// Sets the timeout of the call to each server. See [`PendingCall::within`](super::PendingCall::within).
     pub fn within(mut self, time: Duration) -> Self {
-        self.within = Some(time);
+        self.gathering.within = Some(time);
         self
     }
 
     /// Sets the total number of servers on which [`majority`](Self::majority) and [`all`](Self::all) are based.
     ///
-    /// The default is the number of servers that the calling node knows of. Two callers can know of different numbers,
-    /// in which case their majorities may not overlap. Set a fixed number if quorums must intersect. If the node knows
-    /// of more than `servers` servers, both methods fail without sending the request.
-    pub fn out_of(mut self, servers: usize) -> Self {
-        self.out_of = Some(servers);
-        self
+    /// Two callers can know of different servers, so only majorities of a fixed number are sure to overlap. If the node
+    /// knows of more than `servers` servers, both methods fail without sending the request.
+    pub fn out_of(mut self, servers: usize) -> Answers<Resp, true> {
+        self.gathering.out_of = Some(servers);
+        Answers { gathering: self.gathering }
     }
 
-    /// Counts only the answers for which `counts` returns `true`. By default every answer counts, even an `Err`.
+    /// Counts exactly the answers for which `counts` returns `true`, even an `Err`.
     ///
     /// [`first`](Self::first), [`majority`](Self::majority), [`at_least`](Self::at_least) and [`all`](Self::all) then
     /// return only such answers. They fail as soon as too few are possible, with all answers so far in the
@@ -132,57 +170,69 @@ impl<Resp: Send + 'static> Answers<Resp> {
     ///
     /// ```
     /// # use dchan_core::{Client, QuorumError};
-    /// # type Stored = Result<(), String>;
-    /// # async fn example(replicas: Client<u64, Stored>) -> Result<(), QuorumError<Stored>> {
-    /// replicas.call_all(7).counting(Result::is_ok).majority().await?;
+    /// # async fn example(votes: Client<u64, bool>) -> Result<(), QuorumError<bool>> {
+    /// votes.call_all(7).counting(|agrees| *agrees).out_of(3).majority().await?;
     /// # Ok(()) }
     /// ```
     pub fn counting(mut self, counts: impl Fn(&Resp) -> bool + Send + 'static) -> Self {
-        self.counts = Some(Box::new(counts));
+        self.gathering.counts = Some(Box::new(counts));
         self
     }
 
     /// Returns the number of servers set with [`out_of`](Self::out_of) or, by default, the number that this node knows
     /// of.
     pub fn servers(&self) -> usize {
-        self.out_of.unwrap_or(self.targets.len())
+        self.gathering.servers()
     }
 
-    /// Waits for the first answer, and cancels the handlers on the other servers.
+    /// Waits for the first answer, even an `Err`, and cancels the handlers on the other servers.
     ///
     /// # Errors
     ///
     /// Returns a [`QuorumError`] if no server answers.
-    pub async fn first(self) -> Result<(NodeId, Resp), QuorumError<Resp>> {
-        let mut answers = self.gather(1, usize::MAX, Stragglers::Cancel).await?;
+    pub async fn first(mut self) -> Result<(NodeId, Resp), QuorumError<Resp>> {
+        self.gathering.counts.get_or_insert_with(|| Box::new(|_| true));
+        let mut answers = self.gathering.gather(1, usize::MAX, Stragglers::Cancel).await?;
         // `gather` returns an error unless there is an answer.
         Ok(answers.remove(0))
     }
 
-    /// Waits for answers from more than half of the servers (a quorum). The other servers
+    /// Waits for answers that [count](Self#what-counts) from more than half of the servers (a quorum). The other servers
     /// [still get the request](Self#slow-servers), and their handlers may finish until the timeout.
+    ///
+    /// It compiles only after [`out_of`](Self::out_of):
+    ///
+    /// ```compile_fail,E0277
+    /// # async fn example(replicas: dchan_core::Client<u64, ()>) {
+    /// let _stored = replicas.call_all(7).majority().await;
+    /// # }
+    /// ```
     ///
     /// # Errors
     ///
     /// Returns a [`QuorumError`] as soon as so many calls have failed that a majority is impossible. Fails immediately
     /// if this node knows of too few servers, or of more than were set with [`out_of`](Self::out_of).
-    pub async fn majority(self) -> Result<Vec<(NodeId, Resp)>, QuorumError<Resp>> {
+    pub async fn majority(self) -> Result<Vec<(NodeId, Resp)>, QuorumError<Resp>>
+    where
+        Self: HasTotal,
+    {
         let servers = self.servers();
-        self.gather(servers / 2 + 1, servers, Stragglers::LetFinish).await
+        self.gathering.gather(servers / 2 + 1, servers, Stragglers::LetFinish).await
     }
 
-    /// Waits for answers from `needed` servers. The other servers [still get the request](Self#slow-servers), and their
-    /// handlers may finish until the timeout.
+    /// Waits for answers that [count](Self#what-counts) from `needed` servers. The other servers
+    /// [still get the request](Self#slow-servers), and their handlers may finish until the timeout.
     ///
     /// # Errors
     ///
     /// Returns a [`QuorumError`] as soon as so many calls have failed that `needed` answers are impossible. Fails
     /// immediately if this node knows of too few servers, or if `needed` is 0.
     pub async fn at_least(self, needed: usize) -> Result<Vec<(NodeId, Resp)>, QuorumError<Resp>> {
-        self.gather(needed, usize::MAX, Stragglers::LetFinish).await
+        self.gathering.gather(needed, usize::MAX, Stragglers::LetFinish).await
     }
 
-    /// Waits for the answers of all servers.
+    /// Waits for answers that [count](Self#what-counts) from all servers: as many as were set with
+    /// [`out_of`](Self::out_of), or else those that this node knows of.
     ///
     /// # Errors
     ///
@@ -190,7 +240,24 @@ impl<Resp: Send + 'static> Answers<Resp> {
     /// different number than was set with [`out_of`](Self::out_of).
     pub async fn all(self) -> Result<Vec<(NodeId, Resp)>, QuorumError<Resp>> {
         let servers = self.servers();
-        self.gather(servers, servers, Stragglers::LetFinish).await
+        self.gathering.gather(servers, servers, Stragglers::LetFinish).await
+    }
+}
+
+impl<Resp: Send + 'static, const HAS_TOTAL: bool> Stream for Answers<Resp, HAS_TOTAL> {
+    type Item = (NodeId, Result<Resp, CallError>);
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        let next = ready!(self.gathering.poll_reply(cx));
+        Poll::Ready(next.map(|(node, reply)| (node, reply.map(|reply| reply.answer))))
+    }
+}
+
+impl<Resp, const HAS_TOTAL: bool> Unpin for Answers<Resp, HAS_TOTAL> {}
+
+impl<Resp: Send + 'static> Gathering<Resp> {
+    fn servers(&self) -> usize {
+        self.out_of.unwrap_or(self.targets.len())
     }
 
     /// Waits for `needed` answers. Fails immediately if `needed` is 0, or if this node knows of more than `max_servers`
@@ -204,7 +271,7 @@ impl<Resp: Send + 'static> Answers<Resp> {
     ) -> Result<Vec<(NodeId, Resp)>, QuorumError<Resp>> {
         let servers = self.servers();
         let known = self.targets.len();
-        let invalid = InvalidQuorum::check(needed, known, max_servers).err();
+        let invalid = InvalidQuorum::check(&self.name, needed, known, max_servers).err();
 
         // Wait while answers are missing, and the servers that have not failed can still provide them.
         let mut answers = Vec::new();
@@ -214,11 +281,11 @@ impl<Resp: Send + 'static> Answers<Resp> {
             && answers.len() < needed
             && known - errors.len() - uncounted.len() >= needed
         {
-            match self.next().await {
-                Some((node, Ok(answer))) if self.is_counted(&answer) => {
-                    answers.push((node, answer))
+            match poll_fn(|cx| self.poll_reply(cx)).await {
+                Some((node, Ok(reply))) if self.is_counted(&reply) => {
+                    answers.push((node, reply.answer))
                 }
-                Some((node, Ok(answer))) => uncounted.push((node, answer)),
+                Some((node, Ok(reply))) => uncounted.push((node, reply.answer)),
                 Some((node, Err(error))) => errors.push((node, error)),
                 None => break,
             }
@@ -245,8 +312,11 @@ impl<Resp: Send + 'static> Answers<Resp> {
         Err(error)
     }
 
-    fn is_counted(&self, answer: &Resp) -> bool {
-        self.counts.as_ref().is_none_or(|counts| counts(answer))
+    fn is_counted(&self, reply: &Reply<Resp>) -> bool {
+        match &self.counts {
+            Some(counts) => counts(&reply.answer),
+            None => !reply.is_err,
+        }
     }
 
     /// Ends the remaining calls without cancelling their requests, and has those reported that are given up.
@@ -290,12 +360,9 @@ impl<Resp: Send + 'static> Answers<Resp> {
             }
         }
     }
-}
 
-impl<Resp: Send + 'static> Stream for Answers<Resp> {
-    type Item = (NodeId, Result<Resp, CallError>);
-
-    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+    /// Polls for the reply or the error of the next server. The first poll sends the requests.
+    fn poll_reply(&mut self, cx: &mut Context<'_>) -> Poll<Option<ServerOutcome<Resp>>> {
         self.start();
 
         let next = self.asked.poll_next_unpin(cx);
@@ -305,5 +372,3 @@ impl<Resp: Send + 'static> Stream for Answers<Resp> {
         next
     }
 }
-
-impl<Resp> Unpin for Answers<Resp> {}

@@ -14,8 +14,10 @@ use tokio_util::sync::CancellationToken;
 use super::{
     CallContext, Calls, Request,
     answerer::{Answerer, Caller},
+    envelope::Status,
+    err_probe::is_err,
     handling::{Handling, SpawnPolicy},
-    turns::Turns,
+    turns::{Turn, Turns},
 };
 use crate::{
     ReceiverId,
@@ -124,7 +126,7 @@ where
         let server = worker.id();
         let spawn_policy = Arc::new(SpawnPolicy::new());
         let shared = calls.peers.shared.clone();
-        let turns = Turns::new(shared.clone());
+        let turns = Turns::new(shared.clone(), order);
         let answerer = Arc::new(Answerer::new(calls.clone(), server, worker.namespace()));
         let dispatcher = Arc::new(Dispatcher { server, handler, calls, answerer, times });
 
@@ -146,19 +148,24 @@ where
             };
             let arrived = Instant::now();
 
-            if order == Order::FirstSuspension {
-                let caller = job.caller;
+            let caller = job.caller;
+            let order = if job.is_to_all { Order::FirstSuspension } else { order };
+            // Only this task adds turns, so they stay idle until it does.
+            let has_turns = !turns.is_idle();
+            if order == Order::FirstSuspension || (has_turns && turns.has(caller)) {
                 let dispatcher = dispatcher.clone();
                 let begin = move || dispatcher.begin(job, arrived, Instant::now(), None);
-                turns.push(caller, Box::new(begin));
+                turns.push(caller, Turn { begin: Box::new(begin), order });
                 continue;
             }
 
+            let invocation = if has_turns { turns.lock_invocation().await } else { None };
             let is_inline = !spawn_policy.should_spawn(arrived);
             let measured_by = if is_inline { Some(spawn_policy.clone()) } else { None };
             let Some(mut answering) = dispatcher.begin(job, arrived, arrived, measured_by) else {
                 continue;
             };
+            drop(invocation);
 
             // Most calls are answered at the first poll, and never need a task.
             let is_answered = is_inline && poll!(&mut answering).is_ready();
@@ -195,7 +202,7 @@ impl<F> Dispatcher<F> {
     {
         let from = job.from();
         let is_withdrawn = job.is_withdrawn();
-        let (Request { caller, id, within, trace, body }, mut job) = job.take_message();
+        let (Request { caller, id, within, trace, is_to_all, body }, mut job) = job.take_message();
         let calls = self.calls.clone();
         let call = (from, id);
 
@@ -206,7 +213,7 @@ impl<F> Dispatcher<F> {
             return None;
         }
 
-        // At an ordered server, the time may have run out while the request waited for its turn.
+        // The time may have run out while the request waited for its turn.
         let deadline = within.map(|within| within.deadline(arrived));
         if deadline.is_some_and(|deadline| began > deadline) {
             self.times.add_failed();
@@ -236,7 +243,11 @@ impl<F> Dispatcher<F> {
                 Ok(future) => handling.run(future).await,
                 Err(_panic) => Some(handling.panicked()),
             };
-            if let Some((status, body)) = handled {
+            if let Some((mut status, body)) = handled {
+                if is_to_all && body.as_ref().is_some_and(is_err) {
+                    status = Status::AnsweredErr;
+                }
+
                 let caller = Caller { node: from, process: caller, id, deadline };
                 // The reference is unique, because a shared one would need a request that is `Sync`.
                 let job = &mut job;

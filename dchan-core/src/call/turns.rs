@@ -1,7 +1,11 @@
-//! The turns of an [ordered](crate::OpenServer::ordered) server.
+//! The turns of the requests that begin in order: those of calls to all servers, and all that an
+//! [ordered](crate::OpenServer::ordered) server gets.
 //!
 //! A request's *turn* lasts from the call of its handler to the handler's first suspension. Each calling process with
 //! requests has a task that gives them their turns, so a handler that computes holds up only its own caller.
+//!
+//! Any other request that finds its caller's task at work waits there too, so that it overtakes none. Its turn ends as soon
+//! as its handler is called.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -14,10 +18,12 @@ use std::{
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::{
+    sync::{Mutex as AsyncMutex, MutexGuard},
     task::{coop, yield_now},
     time::Instant,
 };
 
+use super::Order;
 use crate::{Boot, peers::Shared};
 
 /// A caller's task yields after turns of this total length, because the task that writes the answers may need the same
@@ -27,23 +33,49 @@ const TIME_SLICE: Duration = Duration::from_micros(200);
 /// Calls the handler of a request, and returns the future that answers it. Returns `None` if the call was cancelled.
 pub(super) type Begin = Box<dyn FnOnce() -> Option<BoxFuture<'static, ()>> + Send>;
 
+/// A request that waits for its turn.
+pub(super) struct Turn {
+    pub(super) begin: Begin,
+    /// What of the handler belongs to the turn.
+    pub(super) order: Order,
+}
+
 /// The requests that wait for their turn at one server. Each occupies a slot, which bounds their number.
 pub(super) struct Turns {
     shared: Arc<Shared>,
     /// A caller has an entry for as long as its task runs.
-    waiting: Mutex<BTreeMap<Boot, VecDeque<Begin>>>,
+    waiting: Mutex<BTreeMap<Boot, VecDeque<Turn>>>,
+    /// Held while the handler is called. `None` for an ordered server, whose callers never wait for each other.
+    invocation: Option<AsyncMutex<()>>,
 }
 
 impl Turns {
-    pub(super) fn new(shared: Arc<Shared>) -> Arc<Self> {
-        Arc::new(Self { shared, waiting: Mutex::default() })
+    /// Creates the turns of a server that keeps this order for all requests.
+    pub(super) fn new(shared: Arc<Shared>, order: Order) -> Arc<Self> {
+        let invocation = (order == Order::Invocation).then(AsyncMutex::default);
+        Arc::new(Self { shared, waiting: Mutex::default(), invocation })
+    }
+
+    /// Whether no request has its turn or waits for it.
+    pub(super) fn is_idle(&self) -> bool {
+        self.waiting.lock().is_empty()
+    }
+
+    /// Whether a request of this caller has its turn or waits for it.
+    pub(super) fn has(&self, caller: Boot) -> bool {
+        self.waiting.lock().contains_key(&caller)
+    }
+
+    /// Waits until the handler is not being called. No turn calls it until the guard is dropped.
+    pub(super) async fn lock_invocation(&self) -> Option<MutexGuard<'_, ()>> {
+        Some(self.invocation.as_ref()?.lock().await)
     }
 
     /// Gives a request its turn after the earlier requests of its caller.
-    pub(super) fn push(self: &Arc<Self>, caller: Boot, begin: Begin) {
+    pub(super) fn push(self: &Arc<Self>, caller: Boot, turn: Turn) {
         let mut waiting = self.waiting.lock();
         let has_task = waiting.contains_key(&caller);
-        waiting.entry(caller).or_default().push_back(begin);
+        waiting.entry(caller).or_default().push_back(turn);
         drop(waiting);
 
         if !has_task {
@@ -54,12 +86,8 @@ impl Turns {
     /// Gives the requests of a caller their turns, until none is left.
     async fn run(self: Arc<Self>, caller: Boot) {
         let mut slice_began = Instant::now();
-        while let Some(begin) = self.pop(caller) {
-            if let Some(mut answering) = begin()
-                && run_until_suspended(&mut answering).await.is_pending()
-            {
-                self.shared.spawn_until_stopped(answering);
-            }
+        while let Some(turn) = self.pop(caller) {
+            self.take(turn).await;
 
             if slice_began.elapsed() >= TIME_SLICE {
                 yield_now().await;
@@ -68,8 +96,24 @@ impl Turns {
         }
     }
 
+    /// Begins a request, and leaves the rest of its handler to another task.
+    async fn take(&self, Turn { begin, order }: Turn) {
+        let invocation = self.lock_invocation().await;
+        let answering = begin();
+        drop(invocation);
+        let Some(mut answering) = answering else {
+            return;
+        };
+
+        let is_answered =
+            order == Order::FirstSuspension && run_until_suspended(&mut answering).await.is_ready();
+        if !is_answered {
+            self.shared.spawn_until_stopped(answering);
+        }
+    }
+
     /// Removes the next request of a caller. After `None`, the caller's task must end.
-    fn pop(&self, caller: Boot) -> Option<Begin> {
+    fn pop(&self, caller: Boot) -> Option<Turn> {
         let mut waiting = self.waiting.lock();
         let next = waiting.get_mut(&caller)?.pop_front();
         if next.is_none() {

@@ -52,9 +52,10 @@ impl Node {
     /// The server answers each call with the output of `handler` until the [`Server`] is dropped. Service names are
     /// separate from channel names, so a channel can have the same name.
     ///
-    /// By default, `handler` is invoked for one request at a time, in the order in which they arrive. The futures that
-    /// it returns, such as the body of an `async` block, run concurrently and can begin in any order. An
-    /// [`ordered`](OpenServer::ordered) server begins those in order too.
+    /// By default, `handler` is invoked for one request at a time, and for those of one process in the order in which they
+    /// arrive. The futures that it returns, such as the body of an `async` block, run concurrently. Those of
+    /// [`call_all`](Client::call_all) begin in order. Those of [`call`](Client::call) can begin in any order and use all
+    /// cores, unless the server is [`ordered`](OpenServer::ordered).
     ///
     /// The output of a future is sent as the reply, even if it is an `Err`. If the caller stops waiting, the future is
     /// cancelled at its next await point, unless the call was made with
@@ -137,9 +138,9 @@ impl<Req, F> OpenServer<Req, F> {
 
     /// Runs each handler up to its first suspension before the next request of the same calling process begins.
     ///
-    /// A handler is suspended at the first `.await` that has to wait. From there on, handlers run concurrently. Replicas
-    /// that apply a request before that point therefore apply the [`call_all`](Client::call_all)s of one client in one
-    /// order, without `at_once(1)`.
+    /// The requests of [`call_all`](Client::call_all) always begin like this, and this option adds those of
+    /// [`call`](Client::call). A handler is suspended at the first `.await` that has to wait. From there on, handlers run
+    /// concurrently.
     ///
     /// The requests of other processes do not wait for the handler, provided that the server has a free slot. A request
     /// that waits for its turn occupies one. What the handlers of one caller compute before their first suspension uses
@@ -176,7 +177,7 @@ impl<Req, Resp> OpenClient<Req, Resp> {
     /// ```
     ///
     /// While no server runs on a node with the tag, calls fail with
-    /// [`CallError::NoServer`](crate::CallError::NoServer). The restriction also applies to
+    /// [`CallError::NoServer`](crate::CallError::NoServer), which names the tag. The restriction also applies to
     /// [`call_all`](Client::call_all).
     pub fn only(mut self, key: &str, value: &str) -> Self {
         self.choice.only(key, value);

@@ -81,6 +81,11 @@ impl Choice {
         self.only.insert((key.into(), value.into()));
     }
 
+    /// The keys and values of the tags that the node of a receiver must have.
+    pub(crate) fn tags(&self) -> impl Iterator<Item = &(String, String)> {
+        self.only.iter()
+    }
+
     /// Whether the choice depends on the tags of nodes.
     pub(crate) fn has_tags(&self) -> bool {
         !self.only.is_empty()

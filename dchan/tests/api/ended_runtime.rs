@@ -136,7 +136,7 @@ fn operations_on_channels_and_calls_end() {
             bulk_worker.recv_many(&mut Vec::new(), 9),
             client.call(1).within(HOUR),
             client.call_all(1).all(),
-            client.call_all(1).majority(),
+            client.call_all(1).out_of(1).majority(),
             client.wait_for_servers(9),
         ];
         let ending = end![

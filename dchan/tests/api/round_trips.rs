@@ -169,7 +169,9 @@ impl End {
         match (self, operation) {
             (Self::Queue(queue), _) => drop(queue.push(message).await.unwrap()),
             (Self::Client(client), Operation::Call) => drop(client.call(message).await.unwrap()),
-            (Self::Client(client), _) => drop(client.call_all(message).majority().await.unwrap()),
+            (Self::Client(client), _) => {
+                drop(client.call_all(message).out_of(1).majority().await.unwrap())
+            }
             (Self::Sender(sender), Operation::TrySend) => sender.try_send(message).unwrap(),
             (Self::Sender(sender), Operation::Reserve) => {
                 sender.reserve().await.unwrap().send(message).unwrap();

@@ -126,7 +126,7 @@ async fn all_servers_are_asked_and_a_majority_is_enough() {
     );
     assert_eq!(all[0].0, nodes[1].id());
     let began = Instant::now();
-    assert_eq!(client.call_all(7).majority().await.unwrap().len(), 3);
+    assert_eq!(client.call_all(7).out_of(4).majority().await.unwrap().len(), 3);
     assert!(began.elapsed() < Duration::from_millis(40));
     assert_eq!(client.call_all(7).first().await.unwrap().1, (1, 7));
     assert_eq!(client.call_all(7).count().await, 4, "a stream of answers");
@@ -140,7 +140,7 @@ async fn all_servers_are_asked_and_a_majority_is_enough() {
     // Whoever gives up before there are enough answers stops all handlers.
     all_is_over(&nodes.iter().collect::<Vec<_>>()).await;
     let ended = count.ended();
-    let given_up = timeout(Duration::from_millis(5), client.call_all(7).majority()).await;
+    let given_up = timeout(Duration::from_millis(5), client.call_all(7).out_of(4).majority()).await;
     assert!(given_up.is_err());
     sleep(Duration::from_millis(4)).await;
     assert_eq!(count.ended(), ended + 4);
@@ -148,7 +148,7 @@ async fn all_servers_are_asked_and_a_majority_is_enough() {
     sleep(Duration::from_secs(1)).await;
     network.partition(nodes[0].addr(), nodes[2].addr());
     let began = Instant::now();
-    assert_eq!(client.call_all(7).majority().await.unwrap().len(), 3);
+    assert_eq!(client.call_all(7).out_of(4).majority().await.unwrap().len(), 3);
     assert!(began.elapsed() < Duration::from_millis(60), "{:?}", began.elapsed());
     let error = client.call_all(7).within(Duration::from_secs(1)).all().await.unwrap_err();
     assert_eq!(error.errors[0].0, nodes[2].id(), "{error}");
@@ -379,6 +379,6 @@ async fn a_lost_server_is_missing_within_two_seconds() {
         let error = client.call_all(7).within(Duration::from_secs(60)).all().await.unwrap_err();
         assert!(began.elapsed() < Duration::from_millis(2500), "{:?}", began.elapsed());
         assert_eq!((error.errors[0].0, error.servers), (nodes[3].id(), 3), "{error}");
-        assert_eq!(client.call_all(7).majority().await.unwrap().len(), 2);
+        assert_eq!(client.call_all(7).out_of(3).majority().await.unwrap().len(), 2);
     }
 }

@@ -27,7 +27,7 @@ pub(super) fn compute(time: Duration) {
     }
 }
 
-/// Opens an ordered server whose handlers compute for various times before they record their request.
+/// Opens a server whose handlers compute for various times before they record their request.
 async fn replica(node: &Node, slots: usize) -> (Server, Log) {
     let log = Log::default();
     let own_log = log.clone();
@@ -44,7 +44,7 @@ async fn replica(node: &Node, slots: usize) -> (Server, Log) {
             yield_now().await;
         }
     };
-    (node.serve("n", handler).at_once(slots).ordered().await.unwrap(), log)
+    (node.serve("n", handler).at_once(slots).await.unwrap(), log)
 }
 
 /// Opens three replicas, and a client beside the first. The last one has so few slots that requests wait for it.
@@ -69,7 +69,7 @@ async fn replicas_that_compute_begin_all_requests_in_order_though_connections_br
         if n % 400 == 200 {
             cluster.network.cut_all();
         }
-        client.call_all(n).within(LONG).majority()
+        client.call_all(n).within(LONG).out_of(3).majority()
     });
     let mut quorums = calls.buffer_unordered(64);
     while let Some(quorum) = quorums.next().await {
@@ -121,6 +121,63 @@ async fn an_await_that_need_not_wait_does_not_end_a_turn() {
         answer.unwrap();
     }
     assert_eq!(*log.lock(), Vec::from_iter(0..400));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_plain_call_does_not_overtake_the_turn_of_a_call_to_all() {
+    let (_network, a, b) = two().await;
+    let log = Log::default();
+    let own_log = log.clone();
+    let handler = move |n: u64| {
+        let log = own_log.clone();
+        log.lock().push(2 * n);
+        async move {
+            // This is more than the budget of a task, so other tasks run during the turn.
+            for _ in 0..1000 {
+                consume_budget().await;
+            }
+            log.lock().push(2 * n + 1);
+        }
+    };
+    let _server = b.serve("n", handler).await.unwrap();
+    let client: Client<u64, ()> = a.client("n").await.unwrap();
+    client.wait_for_servers(1).await.unwrap();
+
+    let (first, second, plain) =
+        tokio::join!(biased; client.call_all(0).all(), client.call_all(1).all(), client.call(2));
+    first.unwrap();
+    second.unwrap();
+    plain.unwrap();
+    assert_eq!(*log.lock(), Vec::from_iter(0..6));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn the_handler_is_called_for_one_request_at_a_time_whoever_asks() {
+    let cluster = Cluster::start().await;
+    let calling = Mutex::new(());
+    let handler = move |()| {
+        let alone = calling.try_lock();
+        compute(Duration::from_micros(200));
+        std::future::ready(alone.is_some())
+    };
+    let _server = cluster.c.serve("n", handler).await.unwrap();
+
+    let mut calls = JoinSet::new();
+    for node in cluster.nodes() {
+        let client: Client<(), bool> = node.client("n").await.unwrap();
+        client.wait_for_servers(1).await.unwrap();
+        for n in 0..200 {
+            let client = client.clone();
+            calls.spawn(async move {
+                if n % 2 == 0 {
+                    client.call(()).within(LONG).await.unwrap()
+                } else {
+                    client.call_all(()).within(LONG).first().await.unwrap().1
+                }
+            });
+        }
+    }
+    assert!(calls.join_all().await.into_iter().all(|was_alone| was_alone));
 }
 
 #[tokio::test(start_paused = true)]

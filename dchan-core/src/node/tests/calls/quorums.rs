@@ -64,7 +64,7 @@ impl Replicas {
     /// Sends the numbers below `count`, and waits for a majority for each.
     async fn write(&self, count: u64) {
         for n in 0..count {
-            self.call(n).majority().await.unwrap();
+            self.call(n).out_of(3).majority().await.unwrap();
         }
     }
 
@@ -160,7 +160,7 @@ async fn an_impossible_quorum_says_why_and_asks_nobody() {
         (replicas.call(0).at_least(0).await, "`at_least(0)` is no quorum"),
         (replicas.call(0).out_of(2).majority().await, "more servers (3) than `out_of(2)`"),
         (replicas.call(0).out_of(9).majority().await, "5 servers, but this node knows of only 3"),
-        (unserved.call_all(0).all().await, "knows of no server"),
+        (unserved.call_all(0).all().await, "knows of no server of"),
     ] {
         let error = result.unwrap_err();
         assert!(error.to_string().contains(reason), "{error}");
@@ -176,11 +176,11 @@ async fn an_impossible_quorum_says_why_and_asks_nobody() {
 async fn a_handler_is_counted_only_if_its_deadline_cancels_it() {
     for slow in [0, 2] {
         let replicas = Replicas::start_with(slow, |_| {}).await;
-        replicas.call(0).within(2 * SLOW).majority().await.unwrap();
+        replicas.call(0).within(2 * SLOW).out_of(3).majority().await.unwrap();
         sleep(LONG).await;
         assert_eq!(replicas.given_up(), 0);
 
-        replicas.call(1).within(SLOW / 2).majority().await.unwrap();
+        replicas.call(1).within(SLOW / 2).out_of(3).majority().await.unwrap();
         sleep(LONG).await;
         assert_eq!(replicas.begun(), [0, 1]);
         assert_eq!(replicas.given_up(), 1);
@@ -195,7 +195,13 @@ async fn large_requests_wait_only_while_they_have_memory() {
     for _ in 0..2 {
         let given_up_before = replicas.given_up();
         for n in 0..30 {
-            replicas.client.call_all((n, "x".repeat(100_000))).majority().await.unwrap();
+            replicas
+                .client
+                .call_all((n, "x".repeat(100_000)))
+                .out_of(3)
+                .majority()
+                .await
+                .unwrap();
         }
         let given_up = replicas.given_up() - given_up_before;
         sleep(LONG).await;
@@ -277,15 +283,15 @@ async fn only_answers_that_pass_count() {
     client.wait_for_servers(3).await.unwrap();
     let [a, b, c] = cluster.nodes().map(|node| node.id());
 
-    let any = client.call_all(1).majority().await.unwrap();
+    let any = client.call_all(1).counting(|_| true).out_of(3).majority().await.unwrap();
     assert_eq!(any, [(a, Err(0)), (b, Ok(1))]);
-    let passed = client.call_all(1).counting(Result::is_ok).majority().await.unwrap();
+    let passed = client.call_all(1).out_of(3).majority().await.unwrap();
     assert_eq!(passed, [(b, Ok(1)), (c, Ok(2))]);
     let first = client.call_all(2).counting(Result::is_ok).first().await.unwrap();
     assert_eq!(first, (c, Ok(2)));
 
     // The last answer could not make a majority, so the call does not wait for it.
-    let error = client.call_all(2).counting(Result::is_ok).majority().await.unwrap_err();
+    let error = client.call_all(2).out_of(3).majority().await.unwrap_err();
     assert_eq!(error.answers, [(a, Err(0)), (b, Err(1))]);
     assert_eq!(error.to_string(), "2 of 3 servers answered, of which 2 did not count: expected 2");
 }
