@@ -40,6 +40,10 @@ use crate::overview::{Overview, ReportedQueues, offer};
 /// senders, receivers and workers that it opened, the node stops abruptly. Its connections break, and it remains in the
 /// membership [`view`](dchan_core::Node::view) of other nodes until its lease (the time for which a node may be silent)
 /// expires.
+///
+/// So that a return from `main` loses nothing, dropping the last clone blocks for up to a second, until sent messages and
+/// the outcomes of jobs have arrived. This needs a multi-threaded runtime, and does not happen inside a task or during a
+/// panic. Only `shutdown` returns an error if something was lost.
 // This is a separate type so that `Node::builder` can be defined in this crate.
 #[derive(Clone)]
 pub struct Node {
@@ -411,8 +415,9 @@ impl Node {
     ///
     /// # Errors
     ///
-    /// Returns a [`ShutdownError`] if accepted messages were dropped or have an unknown outcome, or if the node could
-    /// not leave the cluster in time. The node has stopped in either case.
+    /// Returns a [`ShutdownError`] if accepted messages were dropped or have an unknown outcome, also before the shutdown,
+    /// and no flush, receipt or dead letter has reported that. It also fails if the node could not leave the cluster in
+    /// time. The node has stopped in either case.
     ///
     /// # Cancel safety
     ///

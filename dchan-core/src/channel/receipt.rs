@@ -3,21 +3,28 @@
 use std::{future::poll_fn, sync::Arc, time::Duration};
 
 use super::ReceiptError;
-use crate::lane::{Outcome, ReceiptCell};
+use crate::{
+    lane::{Outcome, ReceiptCell},
+    router::Losses,
+};
 
 /// A handle to the outcome of one message, returned by [`Sender::send_tracked`](crate::Sender::send_tracked).
 ///
-/// Dropping the receipt has no effect on the message.
+/// Dropping the receipt has no effect on the message. A [shutdown](crate::Node::shutdown) does not report a loss again
+/// that the receipt has returned.
 #[derive(Debug)]
 #[must_use = "without waiting for it, a receipt says nothing: use `send` instead"]
 pub struct Receipt {
     cell: Arc<ReceiptCell>,
+    losses: Arc<Losses>,
+    /// The number of the first flush that waits for the message.
+    next_flush: u64,
 }
 
 impl Receipt {
-    /// Creates the receipt for the message whose outcome will be stored in `cell`.
-    pub(crate) fn new(cell: Arc<ReceiptCell>) -> Self {
-        Self { cell }
+    /// Creates the receipt for a message that was just accepted, and whose outcome will be stored in `cell`.
+    pub(crate) fn new(cell: Arc<ReceiptCell>, losses: &Arc<Losses>) -> Self {
+        Self { cell, losses: losses.clone(), next_flush: losses.next_flush() }
     }
 
     /// Waits until the message is acknowledged: the receiving application has taken it or, if the receiver is a worker,
@@ -34,7 +41,8 @@ impl Receipt {
     #[doc(alias = "ack")]
     #[doc(alias = "acknowledged")]
     pub async fn taken(&mut self) -> Result<(), ReceiptError> {
-        poll_fn(|cx| self.cell.poll(cx.waker()).map(to_result)).await
+        let outcome = poll_fn(|cx| self.cell.poll(cx.waker())).await;
+        self.report(outcome)
     }
 
     /// Waits until the message is acknowledged, like [`taken`](Self::taken), but for at most `time`.
@@ -56,7 +64,13 @@ impl Receipt {
 
     /// Returns the outcome of the message without waiting, or `None` if the message has no outcome yet.
     pub fn outcome(&self) -> Option<Result<(), ReceiptError>> {
-        self.cell.outcome().map(to_result)
+        self.cell.outcome().map(|outcome| self.report(outcome))
+    }
+
+    /// Returns the outcome for the application, which knows of it from now on.
+    fn report(&self, outcome: Outcome) -> Result<(), ReceiptError> {
+        self.losses.on_receipt(&self.cell, outcome, self.next_flush);
+        to_result(outcome)
     }
 }
 

@@ -23,6 +23,16 @@ pub struct Ledger {
     pub in_flight: u64,
     /// The number of times that a message was moved from one receiver to another. This is not part of the equation.
     pub rerouted: u64,
+    /// The copies of broadcasts among `unknown` and `dropped.decode`.
+    #[serde(skip)]
+    pub(crate) lost_copies: Lost,
+}
+
+/// Counts of messages that were not taken, or may not have been.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub(crate) struct Lost {
+    pub(crate) unknown: u64,
+    pub(crate) dropped: u64,
 }
 
 /// Counts of discarded messages, by reason.
@@ -58,6 +68,27 @@ impl Ledger {
     pub fn balances(&self) -> bool {
         self.accepted == self.taken + self.unknown + self.dropped.total() + self.in_flight
     }
+
+    /// Returns the messages that senders count as lost, except copies of broadcasts.
+    pub(crate) fn lost_without_copies(&self) -> Lost {
+        Lost {
+            unknown: self.unknown - self.lost_copies.unknown,
+            dropped: self.dropped.for_senders() - self.lost_copies.dropped,
+        }
+    }
+}
+
+impl Lost {
+    pub(crate) fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
+impl AddAssign for Lost {
+    fn add_assign(&mut self, other: Self) {
+        self.unknown += other.unknown;
+        self.dropped += other.dropped;
+    }
 }
 
 impl AddAssign for Ledger {
@@ -71,6 +102,7 @@ impl AddAssign for Ledger {
         self.dropped.left += other.dropped.left;
         self.in_flight += other.in_flight;
         self.rerouted += other.rerouted;
+        self.lost_copies += other.lost_copies;
     }
 }
 
@@ -95,7 +127,15 @@ mod tests {
     #[test]
     fn accounts_add_up() {
         let dropped = Dropped { decode: 1, no_receiver: 4, failed: 1, left: 1 };
-        let one = Ledger { accepted: 15, taken: 1, unknown: 2, dropped, in_flight: 5, rerouted: 6 };
+        let one = Ledger {
+            accepted: 15,
+            taken: 1,
+            unknown: 2,
+            dropped,
+            in_flight: 5,
+            rerouted: 6,
+            ..Ledger::default()
+        };
         assert!(one.balances());
         assert_eq!(one.to_string(), "accepted=15 taken=1 unknown=2 dropped=7 in-flight=5");
         let mut sum = one;

@@ -36,28 +36,36 @@ use crate::{
     router::Router,
 };
 
-/// Keeps a node running. If the last one is dropped before a shutdown, the node stops abruptly.
+/// Keeps a node running. If the last one is dropped before a shutdown, the node [lingers](super::linger) if it can, and
+/// stops abruptly.
 pub(super) struct NodeGuard {
     inner: Arc<Inner>,
     /// Whether the node has joined its cluster, and so may have accepted messages.
     is_started: AtomicBool,
     /// Whether this guard keeps the node running, and stops it when dropped.
     is_owner: bool,
+    /// Whether all has arrived, if the last `Node` has lingered right before it dropped this guard.
+    has_delivered: Option<bool>,
 }
+
+/// Shared by the clones of a `Node`, and lingers when the last one is dropped.
+///
+/// The guard alone would not do: the task of a server or of subjects holds it a little longer than `main` does.
+pub(super) struct LastClone(pub(super) Arc<NodeGuard>);
 
 impl NodeGuard {
     /// Creates the node's owning guard, which all clones of the node share. Call this once per node, because dropping
     /// the guard stops the node.
     pub(super) fn new(inner: Arc<Inner>) -> Self {
-        Self { inner, is_started: AtomicBool::new(false), is_owner: true }
+        Self { inner, is_started: AtomicBool::new(false), is_owner: true, has_delivered: None }
     }
 
     /// Creates a guard that does not keep the node running, for channels that the node opens itself.
     pub(super) fn that_lets_stop(inner: Arc<Inner>) -> Self {
-        Self { inner, is_started: AtomicBool::new(true), is_owner: false }
+        Self { inner, is_started: AtomicBool::new(true), is_owner: false, has_delivered: None }
     }
 
-    /// Records that the node is part of its cluster. From now on, dropping it without a shutdown logs a warning.
+    /// Records that the node is part of its cluster. From now on, it may have something to lose when it is dropped.
     pub(super) fn on_started(&self) {
         self.is_started.store(true, Ordering::Relaxed);
     }
@@ -65,6 +73,11 @@ impl NodeGuard {
     /// Returns the state of the node.
     pub(super) fn inner(&self) -> &Arc<Inner> {
         &self.inner
+    }
+
+    /// Whether this guard keeps a node running that has started, and has not been shut down.
+    fn owns_running_node(&self) -> bool {
+        self.is_owner && self.is_started.load(Ordering::Relaxed) && !self.inner.is_closing()
     }
 }
 
@@ -74,11 +87,32 @@ impl Drop for NodeGuard {
             return;
         }
 
-        if self.is_started.load(Ordering::Relaxed) {
-            let me = &self.inner.shared.me;
-            warn!(node = %me.id, "node dropped without a shutdown: messages that were not delivered may be lost");
+        if self.owns_running_node() {
+            let node = self.inner.shared.me.id;
+            let has_delivered = self.has_delivered.unwrap_or_else(|| self.inner.linger());
+            if !has_delivered {
+                warn!(%node, "node dropped without a shutdown: messages that were not delivered may be lost");
+            }
+
+            let lost = self.inner.take_unreported_losses();
+            if !lost.is_empty() {
+                warn!(%node, lost.unknown, lost.dropped, "node dropped without a shutdown, which would have reported lost messages");
+            }
         }
         self.inner.abort();
+    }
+}
+
+impl Drop for LastClone {
+    fn drop(&mut self) {
+        if !self.0.owns_running_node() {
+            return;
+        }
+
+        let has_delivered = self.0.inner.linger();
+        if let Some(guard) = Arc::get_mut(&mut self.0) {
+            guard.has_delivered = Some(has_delivered);
+        }
     }
 }
 

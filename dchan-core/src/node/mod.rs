@@ -9,12 +9,12 @@
 //! | modules | topic |
 //! |---|---|
 //! | `open`, `work`, `call`, `tap`, `subjects` | opening senders, receivers, workers, clients, servers, taps and subjects |
-//! | `routers` | the table of routers, which the senders of a channel share |
+//! | `routers`, `retired` | the table of routers, which the senders of a channel share, and what is kept of removed ones |
 //! | `termination` | finding the senders that a receiver with `close_when_done` has no lane from |
 //! | `reconcile`, `tags`, `founders` | following the membership view, and changing it |
 //! | `node_service`, `queue` | internal services between nodes, and what durable queues need of a node |
 //! | `health`, `observe`, `activity`, `types` | health, metrics and diagnostics |
-//! | `shutdown`, `runtime` | stopping, gracefully or abruptly |
+//! | `shutdown`, `linger`, `runtime` | stopping, gracefully or abruptly |
 
 mod activity;
 mod call;
@@ -22,11 +22,13 @@ mod expiry_log;
 mod founders;
 mod guard;
 mod health;
+mod linger;
 mod node_service;
 mod observe;
 mod open;
 mod queue;
 mod reconcile;
+mod retired;
 mod routers;
 mod runtime;
 mod shutdown;
@@ -42,7 +44,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,
     sync::{
-        Arc,
+        Arc, OnceLock,
         atomic::{AtomicBool, AtomicU64},
     },
     time::Duration,
@@ -82,10 +84,12 @@ pub use subjects::{OpenPublishOnly, OpenSubjects};
 pub use tags::TagError;
 pub use work::{OpenWorker, TimedWorker};
 
-use guard::NodeGuard;
+use guard::{LastClone, NodeGuard};
+use linger::FlushQueues;
 use node_service::NodeClient;
 use queue::QueueMetricSources;
 use reconcile::PendingReconcile;
+use retired::Retired;
 use routers::Routers;
 use shutdown::LeaveWhenDropped;
 use subjects::OpenNames;
@@ -99,9 +103,15 @@ const REQUEST_QUEUE_CAPACITY: usize = 1024;
 ///
 /// Call [`shutdown`](Self::shutdown) for a graceful shutdown. If you instead drop all clones of the node and all of its
 /// senders and receivers, the node stops abruptly without notifying other nodes.
+///
+/// So that a return from `main` loses nothing, dropping the last clone blocks for up to a second, until sent messages and
+/// the outcomes of jobs have arrived. So does dropping the last sender or receiver after it. This needs a multi-threaded
+/// runtime, and does not happen inside a task or during a panic.
 #[derive(Clone)]
 pub struct Node {
     guard: Arc<NodeGuard>,
+    /// Dropped after `guard`, so that it can tell whether it holds the last reference to that.
+    _last_clone: Arc<LastClone>,
 }
 
 /// The options for [`Node::start`].
@@ -167,8 +177,8 @@ pub(crate) struct Inner {
     view_applied: Changes,
     /// One router for each combination of a channel and a way of choosing its receivers.
     routers: Arc<Mutex<Routers>>,
-    /// The combined ledger of all removed routers. Only changed while `routers` is locked.
-    retired_ledger: Mutex<Ledger>,
+    /// Its ledger is only changed while `routers` is locked.
+    retired: Mutex<Retired>,
     /// Receivers whose registration has completed. If the membership view loses them, they are added again.
     registered: Mutex<BTreeSet<ReceiverId>>,
     /// The counter in the id of the next receiver.
@@ -187,6 +197,7 @@ pub(crate) struct Inner {
     /// Cached clients for the internal services of other nodes, kept until this node stops.
     node_clients: Mutex<BTreeMap<ReceiverId, NodeClient>>,
     queue_metrics: QueueMetricSources,
+    flush_queues: OnceLock<FlushQueues>,
     /// Whether the application's workers are stopped, so that no further one may open.
     are_workers_stopped: AtomicBool,
     /// Tells running jobs that their workers stop. It is cancelled once those are all closed, or with `closing`.
@@ -273,7 +284,7 @@ impl Node {
             .get_or_init(|| Arc::<Termination>::downgrade(&inner.termination));
 
         // From here on, returning early drops the guard, which stops all tasks.
-        let node = Self { guard: Arc::new(NodeGuard::new(inner.clone())) };
+        let node = Self::with_guard(NodeGuard::new(inner.clone()));
 
         // These tasks start before the membership, which needs connections to join the cluster.
         shared.spawn_critical("listener", serve_listener(inner.peers.clone(), listener));
@@ -310,6 +321,11 @@ impl Node {
         Ok(node)
     }
 
+    fn with_guard(guard: NodeGuard) -> Self {
+        let guard = Arc::new(guard);
+        Self { _last_clone: Arc::new(LastClone(guard.clone())), guard }
+    }
+
     /// Returns the state that all clones of the node share.
     pub(crate) fn inner(&self) -> &Arc<Inner> {
         self.guard.inner()
@@ -318,7 +334,7 @@ impl Node {
     /// Returns a handle that does not keep the node running, for components that the node itself owns.
     #[doc(hidden)]
     pub fn that_lets_stop(&self) -> Self {
-        Self { guard: Arc::new(NodeGuard::that_lets_stop(self.inner().clone())) }
+        Self::with_guard(NodeGuard::that_lets_stop(self.inner().clone()))
     }
 
     /// Returns the id of the node.
@@ -383,13 +399,14 @@ impl Inner {
             lasting_services: Mutex::default(),
             node_clients: Mutex::default(),
             queue_metrics: QueueMetricSources::default(),
+            flush_queues: OnceLock::new(),
             peers,
             shared,
             membership,
             applied_view: Mutex::default(),
             view_applied: Changes::default(),
             routers,
-            retired_ledger: Mutex::default(),
+            retired: Mutex::default(),
             registered: Mutex::default(),
             next_receiver: AtomicU64::new(0),
             next_fenced_lender: AtomicU64::new(0),

@@ -12,6 +12,7 @@ use super::Inner;
 use crate::{
     Ledger, Namespace, View,
     channel::OpenError,
+    lane::Lost,
     router::{Choice, Pick, Router, follow_round_trips},
 };
 
@@ -119,7 +120,7 @@ impl Inner {
             if !is_unused || self.is_closing() {
                 return;
             }
-            let ledger = router.ledger();
+            let ledger = router.update_losses();
             if ledger.in_flight > 0 {
                 // Messages were added after the router had drained.
                 continue;
@@ -128,9 +129,13 @@ impl Inner {
             // Senders that came and went while the router was draining share one announcement.
             self.termination.announce_finished(&router);
 
+            let mut retired = self.retired.lock();
+            retired.add_losses(&router.losses);
             if counts_in_total_ledger(&router) {
-                *self.retired_ledger.lock() += ledger;
+                retired.ledger += ledger;
             }
+            drop(retired);
+
             router.close();
             remove(&mut routers, &router);
             drop(routers);
@@ -182,13 +187,25 @@ impl Inner {
     pub(super) fn total_ledger(&self) -> Ledger {
         // Locked first, so that a retiring router is counted exactly once.
         let routers = self.routers.lock();
-        let mut sum = *self.retired_ledger.lock();
+        let mut sum = self.retired.lock().ledger;
         for router in routers.values() {
             if counts_in_total_ledger(router) {
                 sum += router.ledger();
             }
         }
         sum
+    }
+
+    /// Returns the lost messages of the application's senders that nothing has reported, for a caller that reports them.
+    pub(super) fn take_unreported_losses(&self) -> Lost {
+        // A router that retires meanwhile is found twice, and has its losses only the first time.
+        let mut lost = Lost::default();
+        for router in self.all_routers() {
+            router.update_losses();
+            lost += router.losses.take_unreported();
+        }
+        lost += self.retired.lock().take_unreported();
+        lost
     }
 }
 

@@ -31,12 +31,13 @@ const MAX_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1 << 30);
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ShutdownError {
-    /// Some messages that this node had accepted were dropped or have an unknown outcome.
+    /// Some messages that this node had accepted were dropped or have an unknown outcome, during the shutdown or before it,
+    /// and no flush, receipt or dead letter has reported that.
     #[error("{unknown} messages may have been taken or not, and {dropped} were dropped")]
     Astray {
         /// The number of messages whose receiver did not respond in time. They may or may not have been taken.
         unknown: u64,
-        /// The number of messages that were dropped because they had no receiver.
+        /// The number of messages that were dropped: they had no receiver, could not be decoded, or have failed.
         dropped: u64,
     },
     /// The node could not remove itself from the membership view. The other nodes remove it once they detect that it is
@@ -86,8 +87,8 @@ impl Node {
     ///
     /// The node waits for running jobs and handlers for up to 80% of the timeout. A task that holds a
     /// [`Job`](crate::Job) should therefore settle it before calling this method. A job that is still running after
-    /// that time has failed, and uses one attempt. The shutdown begins by [stopping the workers](Self::stop_workers),
-    /// so a long job can [learn of it](crate::Job::stopping) in time.
+    /// that time runs again, and keeps its attempt unless that was its last. The shutdown begins by
+    /// [stopping the workers](Self::stop_workers), so a long job can [learn of it](crate::Job::stopping) in time.
     ///
     /// Requests that quorum calls have [left for slow servers](crate::Answers#slow-servers) have the same time. Giving
     /// them up is no error, because their calls have returned. The node logs a warning with their number, and
@@ -101,6 +102,11 @@ impl Node {
     ///
     /// Returns a [`ShutdownError`] if accepted messages were dropped or have an unknown outcome, or if the node could
     /// not leave the cluster in time. The node has stopped in either case.
+    ///
+    /// Losses count from the start of the node, except those that a [flush](crate::Sender::flush), a
+    /// [receipt](crate::Receipt) or a [dead letter](crate::OpenSender::dead_letters) has reported. Copies of broadcasts
+    /// count only if the shutdown loses them. Calls never count, nor do the messages that the receiver of a private
+    /// channel has declined by closing.
     ///
     /// # Cancel safety
     ///
@@ -208,12 +214,14 @@ impl Node {
         let after = inner.total_ledger();
         info!(node = %inner.shared.me.id, "node stopped");
 
-        // Report only what was lost since the channels closed. The ledger counts abandoned broadcast copies as unknown,
-        // but those for `may_miss` receivers are no loss.
-        let unknown = (after.unknown - before.unknown).saturating_sub(missable_copies);
-        let dropped = after.dropped.for_senders() - before.dropped.for_senders();
-        if unknown + dropped > 0 {
-            return Err(ShutdownError::Astray { unknown, dropped });
+        // Copies of broadcasts count only since the channels closed, because a receiver that crashes takes its own with it.
+        // The ledger counts abandoned copies as unknown, but those for `may_miss` receivers are no loss.
+        let unknown_copies = after.lost_copies.unknown - before.lost_copies.unknown;
+        let mut lost = inner.take_unreported_losses();
+        lost.unknown += unknown_copies.saturating_sub(missable_copies);
+        lost.dropped += after.lost_copies.dropped - before.lost_copies.dropped;
+        if !lost.is_empty() {
+            return Err(ShutdownError::Astray { unknown: lost.unknown, dropped: lost.dropped });
         }
         left_view.map_err(ShutdownError::Membership)
     }
@@ -229,7 +237,7 @@ impl Node {
 /// The deadlines for the stages of a graceful shutdown. The last 10% of its time are for closing the connections.
 struct Deadlines {
     /// At 80%, so that a slow job leaves some time for settling accepted messages. Such a job is returned to its
-    /// sender, and counts as started.
+    /// sender, which may run it again.
     finish_work: Instant,
     /// At 85%, for the final calls, for settling accepted messages, and for closing the lanes.
     settle: Instant,

@@ -11,7 +11,11 @@ impl Router {
     /// Returns the outcomes of the messages that this router has accepted.
     pub(crate) fn ledger(&self) -> Ledger {
         self.settle_taken_locally();
+        self.ledger_as_counted()
+    }
 
+    /// As [`ledger`](Self::ledger), without asking the receivers in this process what they have taken.
+    pub(super) fn ledger_as_counted(&self) -> Ledger {
         let state = self.state.lock();
         let mut ledger = state.retired;
         for route in state.all_lanes() {

@@ -1,0 +1,229 @@
+//! The lost messages of a router that the application has not been told of. A shutdown reports them.
+//!
+//! The ledger only counts losses, so they are numbered by that count. A flush reports all numbers from the opening of its
+//! sender on. A receipt or a dead letter reports one loss, whose number is not known, and takes the newest one off.
+
+use std::sync::{
+    Arc, Weak,
+    atomic::{AtomicU64, Ordering::Relaxed},
+};
+
+use parking_lot::Mutex;
+use rangemap::RangeSet;
+
+use super::Router;
+use crate::lane::{Ledger, Lost, Outcome, ReceiptCell};
+
+/// The losses of one router. Receipts share it, because they may outlive the router.
+#[derive(Debug, Default)]
+pub(crate) struct Losses {
+    router: Weak<Router>,
+    unknown: Mutex<Tally>,
+    dropped: Mutex<Tally>,
+    /// The number of flushes that have begun.
+    flushes_begun: AtomicU64,
+    /// The highest number, counted from 1, of a flush that has returned.
+    last_flush: AtomicU64,
+}
+
+/// The losses of one kind.
+#[derive(Debug, Default)]
+struct Tally {
+    /// The highest count that a ledger has shown.
+    count: u64,
+    unreported: RangeSet<u64>,
+    /// How many losses receipts and dead letters have reported.
+    reported_singly: u64,
+    /// How many of those have been taken off `unreported`.
+    taken_off: u64,
+}
+
+impl Router {
+    /// Brings the losses up to date, and returns the ledger that they then agree with.
+    pub(crate) fn update_losses(&self) -> Ledger {
+        self.settle_taken_locally();
+        self.update_losses_as_counted()
+    }
+
+    fn update_losses_as_counted(&self) -> Ledger {
+        // These are read first, so that the ledger has each of them.
+        let reported_singly = self.losses.reported_singly();
+        let ledger = self.ledger_as_counted();
+        self.losses.update(self.lost_in(&ledger), reported_singly);
+        ledger
+    }
+
+    /// Returns the losses in a ledger of this router that a shutdown answers for.
+    pub(crate) fn lost_in(&self, ledger: &Ledger) -> Lost {
+        let mut lost = ledger.lost_without_copies();
+        if self.namespace.is_private() {
+            // The only receiver has declined these messages by closing. That is how a reader ends a stream early.
+            lost.dropped -= ledger.dropped.no_receiver;
+        } else if self.namespace.is_internal() || self.choice.is_for_queue() {
+            // The caller or the queue learns of each loss.
+            lost = Lost::default();
+        }
+        lost
+    }
+}
+
+impl Losses {
+    pub(super) fn new(router: Weak<Router>) -> Arc<Self> {
+        Arc::new(Self { router, ..Self::default() })
+    }
+
+    /// Returns the number of a flush that begins now.
+    pub(crate) fn begin_flush(&self) -> u64 {
+        self.flushes_begun.fetch_add(1, Relaxed) + 1
+    }
+
+    /// Records that the flush `number` has reported the losses between two counts.
+    pub(crate) fn on_flushed(&self, number: u64, from: Lost, to: Lost) {
+        self.unknown.lock().remove(from.unknown, to.unknown);
+        self.dropped.lock().remove(from.dropped, to.dropped);
+        self.last_flush.fetch_max(number, Relaxed);
+    }
+
+    /// The number of the next flush, which waits for all messages that are accepted by now.
+    pub(crate) fn next_flush(&self) -> u64 {
+        self.flushes_begun.load(Relaxed) + 1
+    }
+
+    /// Records that a receipt has shown the outcome of its message. `next_flush` is from when the message was accepted.
+    pub(crate) fn on_receipt(&self, receipt: &ReceiptCell, outcome: Outcome, next_flush: u64) {
+        let tally = match outcome {
+            Outcome::Taken => return,
+            Outcome::Unknown => &self.unknown,
+            Outcome::Undecodable | Outcome::NoReceiver | Outcome::Failed => &self.dropped,
+        };
+
+        // A loss that was taken off twice would hide another one.
+        let is_flushed = self.last_flush.load(Relaxed) >= next_flush;
+        if receipt.mark_reported() && !is_flushed {
+            self.report_one(tally);
+        }
+    }
+
+    /// Records that a message has become a dead letter.
+    pub(super) fn on_dead_letter(&self, receipt: Option<&ReceiptCell>) {
+        if receipt.is_none_or(ReceiptCell::mark_reported) {
+            self.report_one(&self.dropped);
+        }
+    }
+
+    /// Takes one loss off. The router's state must not be locked.
+    fn report_one(&self, tally: &Mutex<Tally>) {
+        tally.lock().reported_singly += 1;
+
+        // This happens at once. If a concurrent flush has reported the same loss, a later one would be taken off instead.
+        if let Some(router) = self.router.upgrade() {
+            router.update_losses_as_counted();
+        }
+    }
+
+    /// Returns the losses that nothing has reported, among those of the last [update](Router::update_losses).
+    pub(crate) fn unreported(&self) -> Lost {
+        Lost { unknown: self.unknown.lock().left(), dropped: self.dropped.lock().left() }
+    }
+
+    /// As [`unreported`](Self::unreported), for a caller that reports them.
+    pub(crate) fn take_unreported(&self) -> Lost {
+        Lost { unknown: self.unknown.lock().take(), dropped: self.dropped.lock().take() }
+    }
+
+    fn reported_singly(&self) -> Lost {
+        Lost {
+            unknown: self.unknown.lock().reported_singly,
+            dropped: self.dropped.lock().reported_singly,
+        }
+    }
+
+    fn update(&self, lost: Lost, reported_singly: Lost) {
+        self.unknown.lock().update(lost.unknown, reported_singly.unknown);
+        self.dropped.lock().update(lost.dropped, reported_singly.dropped);
+    }
+}
+
+impl Tally {
+    /// Adds the losses up to `count`, and takes off those of the first `reported_singly` reports.
+    fn update(&mut self, count: u64, reported_singly: u64) {
+        if count > self.count {
+            self.unreported.insert(self.count..count);
+            self.count = count;
+        }
+
+        while self.taken_off < reported_singly {
+            self.taken_off += 1;
+            if let Some(end) = self.unreported.last().map(|newest| newest.end) {
+                self.remove(end - 1, end);
+            }
+        }
+    }
+
+    fn remove(&mut self, from: u64, to: u64) {
+        if from < to {
+            self.unreported.remove(from..to);
+        }
+    }
+
+    /// The number of unreported losses. Receipts may have reported some since the last update.
+    fn left(&self) -> u64 {
+        let listed: u64 = self.unreported.iter().map(|run| run.end - run.start).sum();
+        listed.saturating_sub(self.reported_singly - self.taken_off)
+    }
+
+    fn take(&mut self) -> u64 {
+        let left = self.left();
+        self.unreported.clear();
+        self.taken_off = self.reported_singly;
+        left
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn dropped(count: u64) -> Lost {
+        Lost { unknown: 0, dropped: count }
+    }
+
+    /// Shows a ledger with `count` dropped messages, and returns how many of them are unreported.
+    fn update(losses: &Losses, count: u64) -> u64 {
+        losses.update(dropped(count), losses.reported_singly());
+        losses.unreported().dropped
+    }
+
+    #[test]
+    fn a_flush_reports_only_the_losses_since_its_sender_was_opened() {
+        let losses = Losses::default();
+        assert_eq!(update(&losses, 15), 15);
+
+        for _clone in 0..2 {
+            losses.on_flushed(losses.begin_flush(), dropped(10), dropped(15));
+            assert_eq!(update(&losses, 15), 10);
+        }
+
+        losses.on_flushed(losses.begin_flush(), dropped(0), dropped(15));
+        assert_eq!(update(&losses, 16), 1);
+        assert_eq!(losses.take_unreported(), dropped(1));
+        assert_eq!(update(&losses, 16), 0);
+    }
+
+    #[test]
+    fn a_loss_that_is_reported_in_several_ways_hides_no_other() {
+        let losses = Losses::default();
+        let lettered = ReceiptCell::default();
+        let flushed = ReceiptCell::default();
+        let next_flush = losses.next_flush();
+
+        losses.on_dead_letter(Some(&lettered));
+        losses.on_receipt(&lettered, Outcome::Failed, next_flush);
+        losses.on_receipt(&lettered, Outcome::Failed, next_flush);
+        assert_eq!(update(&losses, 2), 1);
+
+        losses.on_flushed(losses.begin_flush(), dropped(0), dropped(2));
+        losses.on_receipt(&flushed, Outcome::Failed, next_flush);
+        assert_eq!(update(&losses, 3), 1);
+    }
+}
