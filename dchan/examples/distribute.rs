@@ -67,11 +67,8 @@ async fn main() -> Result<(), Error> {
 async fn download(mut files: Receiver<Transfer>) -> Result<Vec<u8>, Error> {
     let mut file = Vec::new();
     loop {
-        let delivery = files.recv_delivery().await?.ok_or("the node has stopped")?;
-        if delivery.missed > 0 {
-            return Err("this node was cut off, and has missed a part".into());
-        }
-        match delivery.value {
+        // A node that was cut off gets a `Gap`, which must fail the download because the file has a hole.
+        match files.recv().await?.ok_or("the node has stopped")? {
             Transfer::Part(part) => file.extend_from_slice(&part),
             Transfer::End => return Ok(file),
         }

@@ -33,8 +33,11 @@ async fn main() -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
         working.push(tokio::spawn(work(number, pictures)));
     }
 
-    let tx = shop.sender::<Picture>("pictures");
-    let tx = tx.at_least_once().attempts(5).dead_letters("pictures.failed").await?;
+    let tx = shop
+        .sender::<Picture>("pictures")
+        .attempts(5)
+        .dead_letters("pictures.failed")
+        .await?;
     let failed = shop.receiver::<DeadLetter<Picture>>("pictures.failed");
     let mut failed = failed.skip_unreadable().await?;
     for number in 1..=100 {

@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use dchan::{Node, Sender};
+use dchan::{Node, RecvError, Sender};
 use serde::{Deserialize, Serialize};
 use tokio::{sync::watch, time::sleep};
 
@@ -65,8 +65,13 @@ async fn follow_settings(node: &Node) -> Result<watch::Receiver<Settings>, Error
     let first = updates.recv().await?.ok_or("the node has stopped")?;
     let (present, settings) = watch::channel(first);
     tokio::spawn(async move {
-        while let Ok(Some(new)) = updates.recv().await {
-            present.send_replace(new);
+        loop {
+            match updates.recv().await {
+                Ok(Some(new)) => drop(present.send_replace(new)),
+                // Only the newest settings matter, and the publisher still has those.
+                Err(RecvError::Gap | RecvError::SenderLost { .. }) => {}
+                Ok(None) | Err(_) => return,
+            }
         }
     });
     Ok(settings)

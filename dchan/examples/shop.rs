@@ -94,7 +94,8 @@ async fn import_prices(node: &Node) -> Result<()> {
     for _ in 0..2 {
         let lines = PRICE_LIST.lines().map(String::from);
         rows.push_all(lines).ids(import).remember(DAY).batch(import).await?;
-        summaries.push(import).after_batch(import).await?;
+        // The summary is wanted although a row fails.
+        summaries.push(import).after_batch(import).even_if_incomplete().await?;
     }
 
     let mut worker = node.worker::<JobId>("summaries").await?;

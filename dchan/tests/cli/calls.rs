@@ -103,7 +103,7 @@ fn a_service_without_a_server_is_reported_soon() {
     let cluster = Cluster::start();
     for options in [&[][..], &["--all"]] {
         let began = Instant::now();
-        let said = call(&cluster, &[options, &["--within", "100s"]].concat(), b"").fails(6);
+        let said = call(&cluster, &[options, &["--within", "100s"]].concat(), b"x").fails(6);
         assert!(said.contains("no server of \"it\"; the request has not run"), "{said}");
         assert!(began.elapsed() < Duration::from_secs(60), "{:?}", began.elapsed());
     }
@@ -151,7 +151,7 @@ fn a_command_ends_with_the_time_of_its_caller_and_frees_its_place() {
 fn ctrl_c_ends_a_call_and_its_command() {
     let cluster = Cluster::start();
     let _server = serve_script(&cluster, &[], LONG);
-    let call = call(&cluster, &["--within", "1h"], b"");
+    let call = call(&cluster, &["--within", "1h"], b"x");
     let process = process_that_runs(&cluster);
     call.process.signal("-INT");
     let said = call.fails(130);
@@ -165,11 +165,11 @@ fn a_server_that_is_told_to_stop_answers_first() {
     let cluster = Cluster::start();
     let script = "touch running; until test -e go; do sleep 0.01; done; echo done";
     let mut server = serve_script(&cluster, &[], script);
-    let first = call(&cluster, &[], b"");
+    let first = call(&cluster, &[], b"x");
     until("a command runs", || cluster.path("running").exists());
     server.signal_group("-INT");
     until("it says what it waits for", || server.stderr().contains("the end of 1 call"));
-    let second = call(&cluster, &["--within", "100s"], b"").fails(6);
+    let second = call(&cluster, &["--within", "100s"], b"x").fails(6);
     assert!(second.contains("no server"), "{second}");
     fs::write(cluster.path("go"), "").unwrap();
     first.answers(b"done\n");
@@ -202,7 +202,7 @@ fn a_call_that_may_run_twice_outlives_its_server() {
     let cluster = Cluster::start();
     let script = format!("test -e running && echo second && exit; {LONG}");
     let first = serve_script(&cluster, &[], &script);
-    let call_twice = call(&cluster, &["--idempotent", "--within", "100s"], b"");
+    let call_twice = call(&cluster, &["--idempotent", "--within", "100s"], b"x");
     let process = process_that_runs(&cluster);
     let _second = serve_script(&cluster, &[], &script);
     first.signal("-KILL");
@@ -217,7 +217,7 @@ fn the_answers_of_all_others_are_there_when_a_server_is_lost() {
     let _servers = ["echo one", "echo two"].map(|script| serve_script(&cluster, &[], script));
     let lost = serve_script(&cluster, &[], "echo three");
     lost.signal("-KILL");
-    let mut call = call(&cluster, &["--all", "--within", "5s"], b"");
+    let mut call = call(&cluster, &["--all", "--within", "5s"], b"x");
     call.process.ends_with(6);
     let mut answers: Vec<String> =
         fs::read_to_string(&call.answer).unwrap().lines().map(Into::into).collect();
@@ -236,7 +236,7 @@ fn all_servers_are_asked_and_each_failure_has_an_address() {
     for (options, expected) in
         [(&["--all"][..], ["one\n", "two\n"]), (&["--all", "-0"], ["one\n\0", "two\0"])]
     {
-        let mut call = call(&cluster, options, b"");
+        let mut call = call(&cluster, options, b"x");
         call.process.ends_with(5);
         let answer = fs::read_to_string(&call.answer).unwrap();
         assert!(
