@@ -4,8 +4,7 @@ mod cause;
 
 use std::time::Duration;
 
-pub use cause::{Cause, INTERRUPTED, LOST_AGAIN, MISSING_JOB, SNOOZED};
-pub(crate) use cause::{NODE_STOPPED, WORKER_STOPPED};
+pub use cause::Cause;
 
 /// The second delay of a backoff that begins with zero, which doubling would never raise.
 const DELAY_AFTER_ZERO: Duration = Duration::from_secs(1);
@@ -20,8 +19,16 @@ pub enum Failure {
     Failed(String, Option<Duration>),
     /// The failure is permanent.
     Refused(String),
+    /// The worker has postponed the job by this time.
+    Snoozed(Duration),
+    /// The worker has cut the job short for the sake of another job.
+    Interrupted,
+    /// The worker has shut down before the job ended.
+    WorkerStopped,
     /// The receiver's process is gone, or was unreachable for too long.
     Lost,
+    /// The job was handed out when the leader of the queues changed, and no worker has it.
+    Failover,
     /// The receiver cannot decode the message. This does not count as an attempt.
     Unreadable,
 }
@@ -62,8 +69,9 @@ impl RetryPolicy {
     /// Returns whether a failure uses up an attempt. `attempts` includes that attempt.
     pub fn counts(&self, failure: &Failure, attempts: u32) -> bool {
         match failure {
-            Failure::Failed(reason, Some(_)) if reason == SNOOZED => false,
-            Failure::Failed(reason, Some(_)) if reason == INTERRUPTED => attempts >= self.attempts,
+            Failure::Snoozed(_) => false,
+            // The job is not to blame. But it may have had effects, so one that may run only once must not run again.
+            Failure::Interrupted | Failure::WorkerStopped => attempts >= self.attempts,
             _ => true,
         }
     }
@@ -77,8 +85,12 @@ impl RetryPolicy {
             Failure::Unreadable => Retry::After(Duration::ZERO),
             Failure::Refused(_) => Retry::GiveUp,
             _ if attempts >= self.attempts && self.counts(failure, attempts) => Retry::GiveUp,
-            Failure::Lost => Retry::After(Duration::ZERO),
-            Failure::Failed(_, Some(requested)) => Retry::After(self.max_delay.min(*requested)),
+            Failure::Interrupted | Failure::WorkerStopped | Failure::Lost | Failure::Failover => {
+                Retry::After(Duration::ZERO)
+            }
+            Failure::Snoozed(requested) | Failure::Failed(_, Some(requested)) => {
+                Retry::After(self.max_delay.min(*requested))
+            }
             Failure::Failed(_, None) => {
                 let delay = self.backoff.after(attempts).min(self.max_delay);
                 Retry::After(delay.mul_f64(1.0 + jitter / 4.0))
@@ -100,11 +112,29 @@ impl ExponentialBackoff {
 }
 
 impl Failure {
+    /// Returns why the attempt has ended. The words of a worker's reason have no part in that.
+    pub fn cause(&self) -> Cause {
+        match self {
+            Self::Failed(..) | Self::Refused(_) | Self::Unreadable => Cause::Failed,
+            Self::Snoozed(_) => Cause::Snoozed,
+            Self::Interrupted => Cause::Interrupted,
+            Self::WorkerStopped => Cause::WorkerStopped,
+            Self::Lost => Cause::WorkerLost,
+            Self::Failover => Cause::Failover,
+        }
+    }
+
     /// Returns the reason that dead letters and failed jobs show.
     pub fn reason(&self) -> &str {
         match self {
             Self::Failed(reason, _) | Self::Refused(reason) => reason,
-            Self::Lost => cause::WORKER_LOST,
+            Self::Snoozed(_) => "its worker has snoozed it",
+            Self::Interrupted => "its command was ended because of another job",
+            Self::WorkerStopped => "the worker stopped",
+            Self::Lost => "the process that had it is gone",
+            Self::Failover => {
+                "it was handed out when the leader changed, and no worker has it: it may never have begun"
+            }
             Self::Unreadable => "no receiver can decode it",
         }
     }
@@ -157,11 +187,27 @@ mod tests {
     }
 
     #[test]
-    fn an_interruption_counts_only_for_the_last_attempt() {
-        let interrupted = Failure::Failed(INTERRUPTED.into(), Some(Duration::ZERO));
-        assert!(!POLICY.counts(&interrupted, 11));
-        assert_eq!(POLICY.decide(&interrupted, 11, 0.0), Retry::After(Duration::ZERO));
-        assert_eq!(POLICY.decide(&interrupted, 12, 0.0), Retry::GiveUp);
+    fn an_interruption_and_a_shutdown_count_only_for_the_last_attempt() {
+        for failure in [Failure::Interrupted, Failure::WorkerStopped] {
+            assert!(!POLICY.counts(&failure, 11));
+            assert_eq!(POLICY.decide(&failure, 11, 0.0), Retry::After(Duration::ZERO));
+            assert_eq!(POLICY.decide(&failure, 12, 0.0), Retry::GiveUp);
+        }
+    }
+
+    #[test]
+    fn an_error_with_the_words_of_another_cause_is_a_plain_failure() {
+        for other in [
+            Failure::Snoozed(SECOND),
+            Failure::Interrupted,
+            Failure::WorkerStopped,
+            Failure::Lost,
+            Failure::Failover,
+        ] {
+            let error = Failure::Failed(other.reason().into(), Some(SECOND));
+            assert_eq!(error.cause(), Cause::Failed);
+            assert!(POLICY.counts(&error, 1));
+        }
     }
 
     #[test]

@@ -129,7 +129,8 @@ pub(super) struct Item {
 /// What is left of a message whose decoding has panicked.
 pub(super) struct LostMessage {
     pub(super) bytes: u64,
-    pub(super) meta: Option<Box<Meta>>,
+    /// The message, if its sender may be in this process.
+    pub(super) body: Option<Body>,
 }
 
 impl DecodedBatch {
@@ -302,24 +303,33 @@ impl DecodedBatch {
         self.error.clone().unwrap_or(DecodeError::Value)
     }
 
+    /// Takes the most recently removed message, which could not be decoded, if its sender may be in this process.
+    pub(super) fn take_unreadable(&mut self) -> Option<Body> {
+        match &mut self.items {
+            Items::Single(single) => Some(single.take_body()),
+            Items::Foreign(values) => values.unreadable.take().map(Body::Values),
+            Items::Records(_) | Items::Unverified(_) | Items::Values(_) => None,
+        }
+    }
+
     /// Removes what is left of a message that was lost because its decoding panicked. `bytes_before` is the total size
     /// of the earlier messages in the batch.
     pub(super) fn take_lost(&mut self, bytes_before: u64) -> LostMessage {
-        let (bytes_after, meta) = match &mut self.items {
+        let (bytes_after, body) = match &mut self.items {
             Items::Records(records) => (size_of_bodies(records.rest()), None),
             Items::Unverified(records) => (size_of_bodies(records), None),
-            Items::Single(single) => (0, single.meta.take()),
+            Items::Single(single) => (0, Some(single.take_body())),
             Items::Values(queue) => (queue.bytes(), None),
             // The message that caused the panic is still in the queue.
             Items::Foreign(ForeignValues { queue, .. }) => {
                 let lost = queue.pop();
-                (queue.bytes(), lost.and_then(|(_, lost)| meta_of(&*lost)))
+                (queue.bytes(), lost.map(|(_, lost)| Body::Values(lost)))
             }
         };
 
         // The size of the message was lost with it, but it is what the other messages leave of the batch's size.
         let bytes = self.bytes.saturating_sub(bytes_before + bytes_after);
-        LostMessage { bytes, meta }
+        LostMessage { bytes, body }
     }
 
     /// Puts the most recently removed messages back. Messages from another process stay in `messages`, because the
@@ -427,6 +437,14 @@ impl NextRecord<'_> {
             explain(slot, value, host, error);
         }
         Item { is_decoded, flags, bytes: len as u64, meta: None }
+    }
+}
+
+impl Single {
+    /// Moves the message out, in the form in which it has arrived.
+    fn take_body(&mut self) -> Body {
+        let pieces = std::mem::take(&mut self.pieces);
+        Body::Single { flags: self.flags, pieces, meta: self.meta.take() }
     }
 }
 

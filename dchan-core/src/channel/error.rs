@@ -194,7 +194,7 @@ pub enum ReceiptError {
     /// for too long, or this node stopped after sending it.
     #[error("the receiver no longer answers: the message may have been taken or not")]
     Unknown,
-    /// The receiver could not decode the message.
+    /// No receiver could [decode](RecvError::Undecodable) the message.
     #[error("the receiver could not decode the message")]
     Undecodable,
     /// The node stopped while the channel had no receiver.
@@ -230,9 +230,13 @@ pub struct FlushError {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum RecvError {
-    /// A message cannot be decoded as `T`. The message is dropped and its sender is notified.
+    /// A message cannot be decoded as `T`.
     ///
-    /// If the sender's type is incompatible with the receiver's, none of that sender's messages are delivered, and a
+    /// Its sender offers it to the channel's other receivers. If none can decode it, it waits for a new one for
+    /// [`Times::lane`](crate::Times::lane), and is then dropped, which its receipt and a flush report. A broadcast, a
+    /// message with a [key](crate::OpenSender::keyed) and one on a private channel are dropped at once.
+    ///
+    /// If the sender's type is incompatible with the receiver's, none of that sender's messages are delivered here, and a
     /// warning in the log names the field that differs.
     ///
     /// A subscription returns this error, and so does a [`Receiver`](crate::Receiver) without
@@ -263,8 +267,13 @@ pub enum RecvError {
     NodeStopped,
     /// Broadcasts may have been missed between the previous message and the next one.
     ///
-    /// A subscription always reports this, and a receiver only on request: see
-    /// [`OpenReceiver::report_gaps`](crate::OpenReceiver::report_gaps).
+    /// A receiver reports this where the numbers of the broadcasts show a hole. If it has had a broadcast, it also
+    /// reports it once after its node was out of the membership view, for example after a pause of 10 s. Ordinary messages
+    /// and the values of [`keep_last`](crate::OpenSender::keep_last) never cause it.
+    ///
+    /// A subscription and a receiver with [`report_gaps`](crate::OpenReceiver::report_gaps) report each place where a
+    /// broadcast may be missing. Without that option, a receiver that [may miss](crate::OpenReceiver::may_miss)
+    /// broadcasts reports none.
     #[error("some broadcasts may have been missed")]
     Gap,
 }

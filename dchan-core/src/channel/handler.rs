@@ -13,10 +13,15 @@ use tokio::{
 use tracing::Instrument;
 
 use super::{FailureKind, Job, RecvError, Worker};
-use crate::{
-    base::{environment, retry::NODE_STOPPED},
-    spans::handling_job,
-};
+use crate::{base::environment, spans::handling_job};
+
+/// Why a handler has not returned `Ok`.
+enum Unfinished {
+    /// It has failed for this reason.
+    Failed(FailureKind, String),
+    /// It was still running when the shutdown of its node stopped waiting.
+    NodeStopped,
+}
 
 impl<T: DeserializeOwned + Send + 'static> Worker<T> {
     /// Runs up to `at_once` handlers, each in a task and for at most the time `limit`. Returns once the worker is
@@ -78,10 +83,10 @@ async fn run_attempt<T, Fut, E>(
     let mut returned = pin!(maybe_done(job.return_when_dropped()));
 
     let interrupted = async {
-        let reason = tokio::select! {
+        let why = tokio::select! {
             biased;
-            () = cancelled => "it was cancelled",
-            () = worker.node.closing().cancelled() => NODE_STOPPED,
+            () = cancelled => Unfinished::Failed(FailureKind::Error, "it was cancelled".into()),
+            () = worker.node.closing().cancelled() => Unfinished::NodeStopped,
         };
 
         // What a handler does after it has settled its job is not part of the job, and so is not interrupted.
@@ -91,19 +96,23 @@ async fn run_attempt<T, Fut, E>(
         if is_settled {
             pending::<()>().await;
         }
-        reason
+        why
     };
     let handling = async move {
-        handler(job).await.map_err(|error| (FailureKind::Error, format!("{error:#}")))
+        handler(job)
+            .await
+            .map_err(|error| Unfinished::Failed(FailureKind::Error, format!("{error:#}")))
     };
 
     let result = tokio::select! {
         biased;
-        reason = interrupted => Err((FailureKind::Error, reason.into())),
+        why = interrupted => Err(why),
         result = AssertUnwindSafe(handling).catch_unwind().instrument(span) => {
-            result.unwrap_or_else(|panic| Err((FailureKind::Panic, describe_panic(&*panic))))
+            result.unwrap_or_else(|panic| Err(Unfinished::Failed(FailureKind::Panic, describe_panic(&*panic))))
         }
-        limit = elapsed(deadline) => Err((FailureKind::TimeLimit, format!("it took longer than {limit:?}"))),
+        limit = elapsed(deadline) => {
+            Err(Unfinished::Failed(FailureKind::TimeLimit, format!("it took longer than {limit:?}")))
+        }
     };
 
     // The handler's future is dropped by now. The job has come back with that, unless the handler has passed it on, for
@@ -111,7 +120,8 @@ async fn run_attempt<T, Fut, E>(
     returned.as_mut().await;
     match (returned.take_output(), result) {
         (Some(Ok(job)), Ok(())) => drop(job.done()),
-        (Some(Ok(job)), Err((kind, reason))) => job.fail_as(kind, &reason),
+        (Some(Ok(job)), Err(Unfinished::Failed(kind, reason))) => job.fail_as(kind, &reason),
+        (Some(Ok(job)), Err(Unfinished::NodeStopped)) => Job::abort_for_shutdown(job),
         // The handler has settled the job itself.
         _ => {}
     }

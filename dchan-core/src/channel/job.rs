@@ -5,12 +5,10 @@
 //!
 //! The nack decides what the sender does next:
 //!
-//! - `Returned` and `Undecodable` use no attempt.
+//! - `Returned`, `Undecodable` and `Snoozed` use no attempt.
+//! - `Interrupted` and `WorkerStopped` use only a last one.
 //! - `Failed` uses one, and `Later` also names the delay before the next, in milliseconds.
 //! - `Refused` allows no further attempt.
-//!
-//! Two fixed texts change the meaning of `Later`: with `SNOOZED` it uses no attempt, and with `INTERRUPTED` only a last
-//! one.
 
 use std::{
     fmt,
@@ -36,10 +34,7 @@ use super::{
 };
 use crate::{
     Headers, Namespace, NodeId,
-    base::{
-        environment::in_order,
-        retry::{INTERRUPTED, SNOOZED},
-    },
+    base::environment::in_order,
     inbox::{Arrived, Body, DecodeError, InboxJobId, JobBody},
     lane::{ErasedQueue, Meta},
     router::{LocalItem, Values},
@@ -61,7 +56,9 @@ use crate::{
 /// | Source | Attempts | After the last one |
 /// |---|---|---|
 /// | a queue | 15 by default, with backoff | The job stays in the queue as a failed job, with its reason. |
-/// | a [`Sender`](crate::Sender) | one, or [several](crate::OpenSender::attempts) with [`at_least_once`](crate::OpenSender::at_least_once) | The job is dropped, or becomes a [dead letter](crate::DeadLetter). |
+/// | a [`Sender`](crate::Sender) | one, or 15 with [`at_least_once`](crate::OpenSender::at_least_once), or as many as [`attempts`](crate::OpenSender::attempts) says | The job is dropped, or becomes a [dead letter](crate::DeadLetter). |
+///
+/// A job that outlasts the graceful shutdown of its node keeps its attempt, unless that was the last one.
 ///
 /// The *sending node* of a job is the leader of the queues, or else the node that has its sender.
 ///
@@ -185,7 +182,7 @@ impl<T: Send + 'static> Job<T> {
     /// A sender, unlike a queue, caps the delay at one day.
     pub fn snooze(mut self, time: Duration) {
         let millis = u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
-        self.nack(NackReason::Later(SNOOZED.into(), millis));
+        self.nack(NackReason::Snoozed(millis));
     }
 
     /// Fails this attempt with a reason. The job is retried after its backoff, unless this was the last attempt.
@@ -221,7 +218,14 @@ impl<T: Send + 'static> Job<T> {
     /// as it may have had effects. For `dchan work`.
     #[doc(hidden)]
     pub fn interrupt(mut job: Self) {
-        job.nack(NackReason::Later(INTERRUPTED.into(), 0));
+        job.nack(NackReason::Interrupted);
+    }
+
+    /// Requeues a job whose work was cut short because its worker shuts down. That uses no attempt, but a last one
+    /// fails, as it may have had effects. For `dchan work`.
+    #[doc(hidden)]
+    pub fn abort_for_shutdown(mut job: Self) {
+        job.nack(NackReason::WorkerStopped);
     }
 
     /// Waits until the job is cancelled, which only happens to jobs of replicated queues.
@@ -694,10 +698,12 @@ impl JobGuard {
 fn error_type(nack: &NackReason) -> Option<&'static str> {
     match nack {
         NackReason::Failed(_) if thread::panicking() => Some("Panicked"),
-        NackReason::Later(reason, _) if reason == SNOOZED => None,
-        NackReason::Failed(_) | NackReason::Later(..) => Some("Failed"),
+        NackReason::Failed(_)
+        | NackReason::Later(..)
+        | NackReason::Interrupted
+        | NackReason::WorkerStopped => Some("Failed"),
         NackReason::Refused(_) => Some("Refused"),
-        NackReason::Returned | NackReason::Undecodable => None,
+        NackReason::Returned | NackReason::Undecodable | NackReason::Snoozed(_) => None,
     }
 }
 
@@ -740,12 +746,15 @@ impl<T: Send + 'static> Drop for Job<T> {
             return;
         }
 
-        let reason = if thread::panicking() {
-            "its worker panicked"
+        let why = if thread::panicking() {
+            NackReason::Failed("its worker panicked".into())
+        } else if self.worker().node.closing().is_cancelled() {
+            // The shutdown has stopped waiting for this job, and the application's task ends with the node.
+            NackReason::WorkerStopped
         } else {
-            "its worker dropped it"
+            NackReason::Failed("its worker dropped it".into())
         };
-        self.nack(NackReason::Failed(reason.into()));
+        self.nack(why);
     }
 }
 

@@ -52,6 +52,9 @@ use crate::{
 /// receiver is dropped, the messages that it has not taken go back to their senders, which reroute them to other
 /// receivers.
 ///
+/// A receiver that has missed [broadcasts](crate::Sender::broadcast) returns [`RecvError::Gap`] in their place, and then
+/// goes on.
+///
 /// A receiver is also a [`Stream`] of the results of [`recv`](Self::recv). The stream ends when the receiver is closed
 /// or the node has stopped.
 pub struct Receiver<T: Send + 'static> {
@@ -95,6 +98,8 @@ pub(crate) struct RawReceiver {
     /// not pay for headers.
     headers: Option<Headers>,
     options: Option<Box<Options>>,
+    /// The next message of `batch` may follow a gap that only its mark shows.
+    looks_ahead: bool,
     /// The broadcasts that were missed before the last message, and that the application has not been told of.
     missed: u64,
 }
@@ -494,6 +499,7 @@ impl RawReceiver {
             reassembly: ReassemblyBuffer::default(),
             headers: None,
             options: None,
+            looks_ahead: false,
             missed: 0,
         }
     }

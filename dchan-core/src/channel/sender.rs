@@ -27,7 +27,7 @@ use super::{
 use crate::{
     Headers, HeadersError, Namespace,
     codec::EncodeError,
-    lane::{EncodeFault, Key, Ledger, Meta, ReceiptCell},
+    lane::{EncodeFault, Key, Ledger, Lost, Meta, ReceiptCell},
     router::{Outgoing, Reserved, Router, Unassigned, must_yield},
     timers::in_runtime,
     trace_context,
@@ -75,6 +75,8 @@ struct SenderGuard {
     node: Arc<dyn HostNode>,
     /// The failures that any clone has reported. New clones start from this position.
     failures: FailureCursor,
+    /// The losses of the router from before the sender was opened, which none of its flushes reports.
+    lost_before: Lost,
 }
 
 impl Drop for SenderGuard {
@@ -112,9 +114,14 @@ impl<T> Sender<T> {
         } else {
             Flags::default()
         };
-        let failures = FailureCursor::of(&router.ledger());
-        let guard =
-            Arc::new(SenderGuard { router: router.clone(), node, failures: failures.clone() });
+        let ledger = router.update_losses();
+        let failures = FailureCursor::of(&ledger);
+        let guard = Arc::new(SenderGuard {
+            router: router.clone(),
+            node,
+            failures: failures.clone(),
+            lost_before: router.lost_in(&ledger),
+        });
 
         Self {
             router,
@@ -249,10 +256,13 @@ impl<T> Sender<T> {
     ///
     /// This method is cancel safe.
     pub async fn flush(&self) -> Result<(), FlushError> {
-        self.router().flush().await;
-        let ledger = self.ledger();
+        let router = self.router();
+        let number = router.losses.begin_flush();
+        router.flush().await;
+        let ledger = router.update_losses();
 
-        // Clones that are created from here on must not report these failures again.
+        // Neither a shutdown nor clones that are created from here on must report these failures again.
+        router.losses.on_flushed(number, self.guard.lost_before, router.lost_in(&ledger));
         self.guard.failures.take_new(&ledger);
 
         match self.failures.take_new(&ledger) {
@@ -362,7 +372,7 @@ impl<T: Serialize + Send + 'static> Sender<T> {
             Ok(())
         };
         self.accept(value, attach).await?;
-        Ok(Receipt::new(cell))
+        Ok(Receipt::new(cell, &self.router.losses))
     }
 
     /// Sends a message if a receiver has capacity for it now, without waiting.

@@ -20,7 +20,6 @@ use super::{
 };
 use crate::{
     Namespace, ReceiverId,
-    base::retry::SNOOZED,
     inbox::{Arrived, Inbox, NextJob},
     metrics::CallTimes,
     timers::on_delivery,
@@ -267,19 +266,15 @@ impl<T: DeserializeOwned + Send + 'static> Worker<T> {
 }
 
 impl WorkerShared {
-    /// Logs a failed attempt and calls the application's hook, unless the job goes back without using an attempt.
+    /// Logs a failed attempt and calls the application's hook, unless the job has not begun or is only postponed.
     pub(super) fn on_nack(&self, job: Envelope<'_>, nack: &NackReason, kind: FailureKind) {
-        let reason = match nack {
-            NackReason::Returned | NackReason::Undecodable => return,
-            NackReason::Later(reason, _) if reason == SNOOZED => return,
-            NackReason::Failed(reason)
-            | NackReason::Later(reason, _)
-            | NackReason::Refused(reason) => reason,
+        let Some(failure) = nack.failed_attempt() else {
+            return;
         };
 
-        log_failure(&self.inbox, job, kind, reason);
+        log_failure(&self.inbox, job, kind, failure.reason());
         if let Some(hook) = &self.on_failure {
-            hook.report(job, kind, reason.clone());
+            hook.report(job, kind, failure.reason().into());
         }
     }
 }

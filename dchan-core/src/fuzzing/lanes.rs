@@ -157,9 +157,9 @@ impl Receiving {
         let bytes = if last { all.bytes - consumed.bytes } else { 0 };
         let next = consumed + Volume::new(1, bytes);
         if input.byte() < 64 {
-            self.inbox.skip(bytes)
+            self.inbox.skip(bytes, None);
         } else {
-            self.inbox.advance(next)
+            self.inbox.advance(next);
         }
         self.present = Some((next, all));
     }
@@ -326,9 +326,9 @@ fn sending(input: &mut Input<'_>) {
                 let (next_frame, largest) = (input.near(frames), 1 << (10 + input.byte() % 12));
                 let resumed = Resumed { next_frame, largest, credit: credit(&lane, input) };
                 frames = frames.min(resumed.next_frame);
-                lane.on_resumed(epoch, &resumed)
+                lane.on_resumed(epoch, &resumed).map(drop)
             }
-            7 | 8 => lane.on_credit(epoch, &credit(&lane, input)),
+            7 | 8 => lane.on_credit(epoch, &credit(&lane, input)).map(drop),
             9 => {
                 lane.on_reclaim(epoch);
                 Ok(())

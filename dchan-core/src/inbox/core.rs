@@ -39,7 +39,7 @@ use super::{
 use crate::{
     LaneId, NodeId,
     headers::HeaderBlock,
-    lane::{AccountId, Epoch, ErasedQueue, Inbound, Ledger, Volume, Window},
+    lane::{AccountId, Epoch, ErasedQueue, Inbound, Volume, Window},
     wire::{Closed, Credit, NackReason, ReceiverKind, Report, Resumed},
 };
 
@@ -179,7 +179,8 @@ pub(crate) enum Effect {
     Granted(Arc<dyn LocalSender>),
     StopLocal(Arc<dyn LocalSender>),
     Returned(Arc<dyn LocalSender>, Vec<Batch>),
-    Settled(Arc<dyn LocalSender>, Ledger),
+    Taken(Arc<dyn LocalSender>, u64),
+    Skipped(Arc<dyn LocalSender>, Body),
     Report(Arc<dyn Upstream>, Epoch, Report),
     JobSettled {
         sender: Arc<dyn LocalSender>,
@@ -204,7 +205,8 @@ impl Effect {
             Self::Granted(sender) => sender.granted(),
             Self::StopLocal(sender) => sender.stop(),
             Self::Returned(sender, batches) => sender.returned(batches),
-            Self::Settled(sender, ledger) => sender.settled(ledger),
+            Self::Taken(sender, count) => sender.taken(count),
+            Self::Skipped(sender, message) => sender.skipped(message),
             Self::Report(upstream, epoch, report) => upstream.report(epoch, report),
             Self::JobSettled { sender, number, nack, value } => {
                 sender.job_settled(number, nack, value);

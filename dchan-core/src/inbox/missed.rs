@@ -7,6 +7,8 @@
 //! A *retained* broadcast is the last one of a sender with `keep_last`. It is sent again, as a *late* copy, to each
 //! receiver that is new or has missed it.
 
+mod holes;
+
 use std::{
     collections::VecDeque,
     sync::atomic::{AtomicBool, Ordering},
@@ -15,9 +17,11 @@ use std::{
 use litemap::LiteMap;
 use parking_lot::Mutex;
 
+use self::holes::{Holes, StreamHoles};
 use crate::{
     NodeId,
     lane::{AccountId, CopyMark},
+    wire::NextBroadcast,
 };
 
 /// The maximum number of streams without a lane that a receiver remembers.
@@ -35,18 +39,32 @@ pub(crate) struct StreamEnd {
     pub(crate) may_resume: bool,
 }
 
+/// Which gaps a receiver reports.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Gaps {
+    /// The receiver has chosen to miss broadcasts.
+    None,
+    /// Those of a plain receiver: see [`holes`].
+    #[default]
+    Holes,
+    /// Each place where a broadcast may be missing.
+    All,
+}
+
 /// The broadcasts that one receiver has got and missed.
 #[derive(Debug, Default)]
 pub(crate) struct MissedBroadcasts {
     /// Locked after the inbox.
     streams: Mutex<Streams>,
-    reports_gaps: AtomicBool,
-    /// The receiver reports gaps, and has not reported the last one.
+    /// See [`expects_gaps`](Self::expects_gaps).
+    expects_gaps: AtomicBool,
+    /// The receiver has a gap to report.
     has_gap: AtomicBool,
 }
 
 #[derive(Debug, Default)]
 struct Streams {
+    reported: Gaps,
     /// The stream of each lane. It never changes, whatever a peer sends.
     lanes: LiteMap<AccountId, Stream>,
     positions: LiteMap<Stream, Position>,
@@ -59,8 +77,9 @@ struct Streams {
     newest: u64,
     /// The receiver has been out of the view, so it may have missed the beginning of a stream.
     was_unlisted: bool,
-    /// A gap was found since the lock was taken.
+    /// A gap of [any kind](Gaps::All) was found since the lock was taken.
     found_gap: bool,
+    holes: Holes,
 }
 
 /// How far the receiver has got in one stream.
@@ -68,23 +87,33 @@ struct Streams {
 struct Position {
     /// The number of the next broadcast.
     next: u64,
-    /// The highest next number that the sender has told. It counts once the stream's earlier lanes are gone.
-    told: u64,
+    /// The furthest place that the sender has told. It counts once the stream's earlier lanes are gone.
+    told: NextBroadcast,
     /// The missed broadcasts that the application has not been told of.
     missed: u64,
     /// The number that follows the last copy, or 0 before the first.
     after_last_copy: u64,
     lanes: u32,
+    holes: StreamHoles,
 }
 
 impl MissedBroadcasts {
-    /// Makes [`has_gap`](Self::has_gap) report the gaps from now on.
-    pub(crate) fn report_gaps(&self) {
-        self.reports_gaps.store(true, Ordering::Relaxed);
+    /// Sets the gaps that [`has_gap`](Self::has_gap) reports. Call this before any lane is opened.
+    pub(crate) fn report(&self, gaps: Gaps) {
+        self.streams.lock().reported = gaps;
+        self.expects_gaps.store(gaps == Gaps::All, Ordering::Relaxed);
     }
 
-    pub(crate) fn reports_gaps(&self) -> bool {
-        self.reports_gaps.load(Ordering::Relaxed)
+    /// Whether the receiver reports [all](Gaps::All) gaps, and so must learn of lost senders.
+    pub(super) fn reports_all_gaps(&self) -> bool {
+        self.streams.lock().reported == Gaps::All
+    }
+
+    /// Whether the receiver must check for a gap before each message. A plain receiver is spared that cost until it has
+    /// had a gap, or one may be ahead.
+    #[inline]
+    pub(crate) fn expects_gaps(&self) -> bool {
+        self.expects_gaps.load(Ordering::Relaxed)
     }
 
     /// Whether a gap must be reported before the next message.
@@ -111,7 +140,9 @@ impl MissedBroadcasts {
 
     /// Counts a copy without a mark.
     pub(crate) fn on_next(&self, lane: AccountId) {
-        if let Some(position) = self.streams.lock().position_of(lane) {
+        let Streams { lanes, positions, holes, .. } = &mut *self.streams.lock();
+        if let Some(position) = lanes.get(&lane).and_then(|stream| positions.get_mut(stream)) {
+            holes.on_copy(&mut position.holes, true);
             position.after_last_copy = position.after_last_copy.saturating_add(1);
             position.next = position.next.max(position.after_last_copy);
         }
@@ -119,7 +150,11 @@ impl MissedBroadcasts {
 
     /// Looks for a gap in front of a copy that the receiver is about to take.
     pub(crate) fn look_ahead(&self, lane: AccountId, from: NodeId, mark: CopyMark) {
-        self.change(|streams| streams.reach(lane, from, mark));
+        self.change(|streams| {
+            if streams.reported != Gaps::None {
+                streams.reach(lane, from, mark);
+            }
+        });
     }
 
     /// Counts a copy with a mark, and returns how many broadcasts were missed before it. `None` if it is a retained one
@@ -130,14 +165,22 @@ impl MissedBroadcasts {
 
     // ---- what the inbox learns ----
 
-    /// Handles the number of the next broadcast in a lane. The receiver has taken all earlier copies of that lane.
-    pub(super) fn on_told(&self, lane: AccountId, stream: Stream, next: u64) {
+    /// Handles the next broadcast that a lane can have. The receiver has taken all earlier copies of that lane.
+    pub(super) fn on_told(&self, lane: AccountId, stream: Stream, next: NextBroadcast) {
         self.change(|streams| {
             streams.add_lane(lane, stream, next);
-            if let Some(position) = streams.position_of(lane) {
-                position.told = position.told.max(next);
+            if let Some(position) = streams.position_of(lane)
+                && next.number > position.told.number
+            {
+                position.told = next;
             }
             streams.apply_told(stream);
+
+            // The gap of a hole may wait for earlier lanes. It must still come before the first copy of this one.
+            let may_have_hole = streams.was_unlisted || streams.has_several_lanes(stream);
+            if may_have_hole && next != NextBroadcast::FIRST && streams.reported == Gaps::Holes {
+                self.expects_gaps.store(true, Ordering::Relaxed);
+            }
         });
     }
 
@@ -151,18 +194,35 @@ impl MissedBroadcasts {
 
     /// Records that the view has lost the receiver. Call this before it is added again.
     pub(crate) fn on_unlisted(&self) {
-        self.streams.lock().was_unlisted = true;
+        self.change(|streams| {
+            streams.was_unlisted = true;
+            streams.holes.on_unlisted();
+        });
     }
 
     /// Records that the view has the receiver again. Senders had no lane to it meanwhile, so no count shows that gap.
     pub(super) fn on_listed_again(&self) {
-        self.change(|streams| streams.found_gap = true);
+        self.change(|streams| {
+            streams.found_gap = true;
+            streams.holes.on_listed_again();
+        });
+    }
+
+    /// Whether the receiver is back in the view, and a gap may wait for [`on_caught_up`](Self::on_caught_up).
+    pub(super) fn is_returning(&self) -> bool {
+        self.streams.lock().holes.is_returning()
+    }
+
+    /// Records that the receiver has taken all that was sent to it before the view lost it.
+    pub(super) fn on_caught_up(&self) {
+        self.change(|streams| streams.holes.on_caught_up());
     }
 
     fn change<R>(&self, change: impl FnOnce(&mut Streams) -> R) -> R {
         let mut streams = self.streams.lock();
         let result = change(&mut streams);
-        if std::mem::take(&mut streams.found_gap) && self.reports_gaps() {
+        if streams.take_gap() {
+            self.expects_gaps.store(true, Ordering::Relaxed);
             self.has_gap.store(true, Ordering::Release);
         }
         result
@@ -170,21 +230,44 @@ impl MissedBroadcasts {
 }
 
 impl Streams {
+    /// Returns whether a gap was found that the receiver reports.
+    fn take_gap(&mut self) -> bool {
+        let found_gap = std::mem::take(&mut self.found_gap);
+        let found_hole = self.holes.take_gap();
+        match self.reported {
+            Gaps::None => false,
+            Gaps::Holes => found_hole,
+            Gaps::All => found_gap,
+        }
+    }
+
+    fn has_several_lanes(&self, stream: Stream) -> bool {
+        self.positions.get(&stream).is_some_and(|position| position.lanes > 1)
+    }
+
     fn position_of(&mut self, lane: AccountId) -> Option<&mut Position> {
         self.positions.get_mut(self.lanes.get(&lane)?)
     }
 
-    /// Records the stream of a lane, unless it has one. A stream that is new begins with the number `first`, because the
+    /// Records the stream of a lane, unless it has one. A stream that is new begins with `first`, because the
     /// earlier broadcasts were not for this receiver.
-    fn add_lane(&mut self, lane: AccountId, stream: Stream, first: u64) {
+    fn add_lane(&mut self, lane: AccountId, stream: Stream, first: NextBroadcast) {
         if self.lanes.contains_key(&lane) {
             return;
         }
         self.lanes.insert(lane, stream);
+        self.holes.on_new_lane();
 
         let Some(position) = self.positions.get_mut(&stream) else {
-            self.found_gap |= self.was_unlisted && first > 1;
-            let position = Position { next: first, lanes: 1, ..Position::default() };
+            let mut position = Position { next: first.number, lanes: 1, ..Position::default() };
+
+            // The stream may have begun while the view lacked the receiver.
+            let before = first.number.saturating_sub(NextBroadcast::FIRST.number);
+            self.found_gap |= self.was_unlisted && before > 0;
+            if self.was_unlisted && before > first.retained_before {
+                self.holes.on_hole(&mut position.holes);
+            }
+
             self.positions.insert(stream, position);
             return;
         };
@@ -195,12 +278,31 @@ impl Streams {
     /// Advances the stream of a lane to just before a copy.
     fn reach(&mut self, lane: AccountId, from: NodeId, mark: CopyMark) {
         // A stream that begins with a late copy had that broadcast before it knew this receiver.
-        let first = mark.number.saturating_add(mark.is_late.into());
+        let first = if mark.is_late { mark.following() } else { mark.place() };
         self.add_lane(lane, (from, mark.stream), first);
 
-        let has_skipped =
-            self.position_of(lane).is_some_and(|position| position.skip_to(mark.number));
-        self.found_gap |= has_skipped;
+        let Some(&stream) = self.lanes.get(&lane) else {
+            return;
+        };
+        self.skip_to(stream, mark.place());
+        if let Some(position) = self.positions.get_mut(&stream) {
+            self.holes.before_copy(&mut position.holes);
+        }
+    }
+
+    /// Advances a stream to `next`, and counts the broadcasts in between as missed.
+    fn skip_to(&mut self, stream: Stream, next: NextBroadcast) {
+        let Some(position) = self.positions.get_mut(&stream) else {
+            return;
+        };
+        let missed = next.number.saturating_sub(position.next);
+        position.missed = position.missed.saturating_add(missed);
+        position.next += missed;
+
+        self.found_gap |= missed > 0;
+        if missed > next.retained_before {
+            self.holes.on_hole(&mut position.holes);
+        }
     }
 
     /// See [`MissedBroadcasts::on_marked`].
@@ -208,7 +310,7 @@ impl Streams {
         self.reach(lane, from, mark);
         let CopyMark { number, time, is_late, .. } = mark;
         let is_outdated = time.is_some_and(|time| time <= self.newest);
-        let position = self.position_of(lane)?;
+        let position = self.positions.get_mut(self.lanes.get(&lane)?)?;
 
         let is_duplicate = number < position.after_last_copy;
         let was_counted = number < position.next;
@@ -223,6 +325,8 @@ impl Streams {
             return None;
         }
 
+        self.holes.on_copy(&mut position.holes, time.is_none());
+
         // A retained broadcast can come after the sender has told a higher number.
         position.missed = position.missed.saturating_sub(was_counted.into());
         let missed = std::mem::take(&mut position.missed);
@@ -232,10 +336,10 @@ impl Streams {
 
     /// Advances a stream to the number that its sender has told, unless an earlier lane may still have copies.
     fn apply_told(&mut self, stream: Stream) {
-        if let Some(position) = self.positions.get_mut(&stream)
+        if let Some(position) = self.positions.get(&stream)
             && position.lanes <= 1
         {
-            self.found_gap |= position.skip_to(position.told);
+            self.skip_to(stream, position.told);
         }
     }
 
@@ -271,16 +375,6 @@ impl Streams {
     }
 }
 
-impl Position {
-    /// Advances to the number `next`, and counts the broadcasts in between as missed. Returns whether there are any.
-    fn skip_to(&mut self, next: u64) -> bool {
-        let gap = next.saturating_sub(self.next);
-        self.missed = self.missed.saturating_add(gap);
-        self.next += gap;
-        gap > 0
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -288,7 +382,11 @@ mod tests {
     const NODE: NodeId = NodeId(1);
 
     fn mark(stream: u64, number: u64) -> CopyMark {
-        CopyMark { stream, number, time: None, is_late: false }
+        CopyMark { stream, number, retained_before: 0, time: None, is_late: false }
+    }
+
+    fn at(number: u64) -> NextBroadcast {
+        NextBroadcast { number, retained_before: 0 }
     }
 
     #[test]
@@ -307,8 +405,8 @@ mod tests {
     #[test]
     fn the_number_that_a_new_lane_tells_waits_for_the_copies_of_the_old_one() {
         let copies = MissedBroadcasts::default();
-        copies.on_told(1, (NODE, 7), 1);
-        copies.on_told(2, (NODE, 7), 10);
+        copies.on_told(1, (NODE, 7), at(1));
+        copies.on_told(2, (NODE, 7), at(10));
         assert_eq!(copies.on_marked(1, NODE, mark(7, 1)), Some(0));
         copies.on_next(1);
         assert_eq!(copies.take_missed(), 0);
@@ -319,10 +417,13 @@ mod tests {
 
     #[test]
     fn a_kept_broadcast_is_left_out_if_the_receiver_has_had_it_or_a_newer_one() {
-        let late =
-            |stream, number, time| CopyMark { stream, number, time: Some(time), is_late: true };
+        let late = |stream, number, time| CopyMark {
+            time: Some(time),
+            is_late: true,
+            ..mark(stream, number)
+        };
         let copies = MissedBroadcasts::default();
-        copies.on_told(1, (NODE, 7), 6);
+        copies.on_told(1, (NODE, 7), at(6));
         assert_eq!(copies.on_marked(1, NODE, late(7, 5, 50)), Some(0));
         assert_eq!(copies.on_marked(2, NODE, late(7, 5, 50)), None);
         assert_eq!(copies.on_marked(3, NODE, late(8, 9, 40)), None);
@@ -335,10 +436,9 @@ mod tests {
 
     #[test]
     fn a_missed_kept_broadcast_counts_if_a_newer_one_of_another_sender_has_outdated_it() {
-        let kept =
-            |stream, number, time| CopyMark { stream, number, time: Some(time), is_late: false };
+        let kept = |stream, number, time| CopyMark { time: Some(time), ..mark(stream, number) };
         let copies = MissedBroadcasts::default();
-        copies.report_gaps();
+        copies.report(Gaps::All);
         assert_eq!(copies.on_marked(1, NODE, kept(7, 1, 10)), Some(0));
         assert_eq!(copies.on_marked(2, NODE, kept(8, 1, 30)), Some(0));
 
@@ -348,10 +448,25 @@ mod tests {
         assert_eq!(copies.on_marked(1, NODE, kept(7, 3, 40)), Some(1));
 
         // The same holds for the first broadcast that was meant for this receiver.
-        copies.on_told(3, (NODE, 9), 5);
+        copies.on_told(3, (NODE, 9), at(5));
         let outdated = CopyMark { is_late: true, ..kept(9, 5, 35) };
         assert_eq!(copies.on_marked(3, NODE, outdated), None);
         assert_eq!(copies.take_missed(), 1);
+    }
+
+    #[test]
+    fn a_plain_receiver_has_a_gap_only_if_it_has_missed_more_than_retained_broadcasts() {
+        for (retained_before, has_gap) in [(0, true), (2, true), (3, false), (4, false)] {
+            let told = MissedBroadcasts::default();
+            told.on_told(1, (NODE, 7), at(2));
+            told.on_told(1, (NODE, 7), NextBroadcast { number: 5, retained_before });
+            assert_eq!(told.take_gap(), has_gap, "{retained_before}");
+
+            let marked = MissedBroadcasts::default();
+            marked.on_told(1, (NODE, 7), at(2));
+            marked.look_ahead(1, NODE, CopyMark { retained_before, ..mark(7, 5) });
+            assert_eq!(marked.take_gap(), has_gap, "{retained_before}");
+        }
     }
 
     #[test]

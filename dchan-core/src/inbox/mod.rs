@@ -53,7 +53,7 @@ pub(crate) use self::{
     },
     fence::{Ended, Fence, FencedJob},
     in_place::InPlace,
-    missed::{MissedBroadcasts, StreamEnd},
+    missed::{Gaps, MissedBroadcasts, StreamEnd},
     source::{AckUrgency, LocalSender, Source, Upstream},
     undecodable::{DecodeError, UndecodableMessages},
     undecodable_index::UndecodableIndex,
@@ -309,10 +309,10 @@ impl Inbox {
         self.core.lock().state() == State::Open
     }
 
-    /// Whether the receiver must know when the process of a sender has ended: it reports lost senders or gaps, or is a
+    /// Whether the receiver must know when the process of a sender has ended: it reports lost senders or all gaps, or is a
     /// worker, whose jobs wait for their senders.
     pub(crate) fn tracks_senders(&self) -> bool {
-        self.missed.reports_gaps() || self.core.lock().tracks_senders()
+        self.missed.reports_all_gaps() || self.core.lock().tracks_senders()
     }
 
     /// The messages that have arrived and are not taken.
@@ -379,11 +379,12 @@ impl Inbox {
         self.with(|core| core.record_taken(self.progress.get(), urgency));
     }
 
-    /// Settles the next message of the batch, which could not be decoded.
-    pub(crate) fn skip(&self, bytes: u64) {
+    /// Settles the next message of the batch, which could not be decoded. A local sender gets `message` back, for
+    /// another receiver. If nobody needs it, it is dropped without the lock.
+    pub(crate) fn skip(&self, bytes: u64, mut message: Option<Body>) {
         self.with(|core| {
             core.record_taken(self.progress.get(), AckUrgency::None);
-            core.skip(bytes);
+            core.skip(bytes, &mut message);
         });
 
         let before = self.progress.get();

@@ -8,7 +8,7 @@ use rangemap::RangeSet;
 use super::{Batch, Body, Inbox};
 use crate::{
     LaneId, NodeId,
-    lane::{Epoch, Ledger},
+    lane::Epoch,
     wire::{Closed, Credit, Flags, NackReason, ReceiverKind, Report, Resumed},
 };
 
@@ -86,8 +86,10 @@ pub(crate) trait LocalSender: Send + Sync {
     fn stop(&self);
     /// The receiver has closed the lane, and returns the messages that it has not taken, oldest first.
     fn returned(&self, batches: Vec<Batch>);
-    /// Messages were settled, in order. `settled` counts them by outcome.
-    fn settled(&self, settled: Ledger);
+    /// The receiver has taken the next `count` messages.
+    fn taken(&self, count: u64);
+    /// The receiver could not decode the next message, and returns it.
+    fn skipped(&self, message: Body);
     /// A worker has finished job `number` of the lane, or returned it for the reason `nack`. With its `value`, a
     /// returned job may go to another worker; without, or if it could not be decoded, its outcome is final.
     fn job_settled(&self, number: u64, nack: Option<NackReason>, value: Option<Body>);

@@ -69,9 +69,9 @@ impl Inbox {
         let namespace = &self.namespace;
         let text = match why {
             _ if is_worker => "a job does not fit the type of this worker",
-            DecodeError::Type(_) => "messages dropped: sender and receiver have different types",
+            DecodeError::Type(_) => "messages skipped: sender and receiver have different types",
             DecodeError::Value | DecodeError::Refused(_) | DecodeError::Panicked => {
-                "message dropped: it cannot be decoded"
+                "message skipped: it cannot be decoded"
             }
         };
         warn!(%peer, %namespace, why = %ErrorChain(why), suppressed, "{text}");

@@ -12,7 +12,7 @@ mod key;
 mod meta;
 mod receipt;
 
-use std::{fmt, time::Duration};
+use std::fmt;
 
 use bytes::Bytes;
 
@@ -27,6 +27,7 @@ pub(crate) use self::{
     receipt::{Outcome, Passed, PassedObjects, ReceiptCell, Target},
 };
 use crate::{
+    ReceiverId,
     base::retry::Failure,
     wire::{Flags, NackReason, RECORD_HEADER},
 };
@@ -78,10 +79,11 @@ impl Message {
     }
 
     /// Returns the bytes that the message counts towards memory limits: its encoded size plus a record header, even if
-    /// it is not encoded. For a keyed message the size of this struct counts too, because millions of small messages may
-    /// queue behind one job.
+    /// it is not encoded. The size of this struct counts too where millions of small messages may gather: behind
+    /// one job with their key, or while they wait for a receiver that can decode them.
     pub(crate) fn held(&self) -> u64 {
-        let overhead = if self.meta.key.is_some() {
+        let is_unreadable = matches!(self.meta.destination, Destination::Unreadable(_));
+        let overhead = if self.meta.key.is_some() || is_unreadable {
             size_of::<Self>() as u64
         } else {
             0
@@ -119,18 +121,17 @@ impl Returned {
         Self { message, failure, number_at_worker: None }
     }
 
+    /// Like [`new`](Self::new), for a message that the plain receiver `by` could not decode.
+    pub(crate) fn skipped(mut message: Message, by: ReceiverId) -> Self {
+        // Later messages with its key are at that receiver already, so no other one could keep the order.
+        if message.meta.key.is_some() {
+            message.meta.destination = Destination::Only(by);
+        }
+        Self::new(message, Some(Failure::Unreadable))
+    }
+
     /// Like [`new`](Self::new), for a job that a worker has returned with a negative acknowledgement.
     pub(crate) fn nacked(message: Message, why: NackReason) -> Self {
-        let failure = match why {
-            NackReason::Returned => None,
-            NackReason::Undecodable => Some(Failure::Unreadable),
-            // The second field is the delay that the worker asks for before the next attempt.
-            NackReason::Failed(reason) => Some(Failure::Failed(reason, None)),
-            NackReason::Later(reason, millis) => {
-                Some(Failure::Failed(reason, Some(Duration::from_millis(millis))))
-            }
-            NackReason::Refused(reason) => Some(Failure::Refused(reason)),
-        };
-        Self::new(message, failure)
+        Self::new(message, why.into_failure())
     }
 }

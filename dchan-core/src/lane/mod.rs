@@ -31,6 +31,7 @@ pub(crate) use by_number::ByNumber;
 pub(crate) use copied::Copied;
 pub(crate) use fault::LaneFault;
 pub(crate) use inbound::{Arrival, ArrivalBody, ChunkOutcome, Inbound};
+pub(crate) use ledger::Lost;
 pub use ledger::{Dropped, Ledger};
 pub use message::{Attempt, JobOutcome};
 pub(crate) use message::{

@@ -62,6 +62,7 @@ fn resume(
 ) -> Result<(), LaneFault> {
     assert!(matches!(polled(lane, epoch)[..], [LaneFrame::Attach(_)]));
     lane.on_resumed(epoch, &wire::Resumed { largest: MAX, next_frame, credit })
+        .map(drop)
 }
 
 fn send(lane: &mut Outbound, body: &[u8]) {
@@ -155,11 +156,11 @@ fn credit_that_cannot_be_is_a_fault() {
     assert_eq!(polled(&mut lane, 1).len(), 1);
     lane.on_credit(1, &credit(1, 10, 1000)).unwrap();
     let backwards = |what, expected, found| Err(LaneFault::Backwards { what, expected, found });
-    let said = lane.on_credit(1, &credit(1, 9, 1000));
+    let said = lane.on_credit(1, &credit(1, 9, 1000)).map(drop);
     assert_eq!(said, backwards("messages granted", 10, 9));
-    let said = lane.on_credit(1, &credit(1, 10, 999));
+    let said = lane.on_credit(1, &credit(1, 10, 999)).map(drop);
     assert_eq!(said, backwards("bytes granted", 1000, 999));
-    let said = lane.on_credit(1, &credit(0, 10, 1000));
+    let said = lane.on_credit(1, &credit(0, 10, 1000)).map(drop);
     assert_eq!(said, backwards("messages taken", 1, 0));
     for endless in [credit(1, u64::MAX, 1000), credit(1, 10, u64::MAX)] {
         assert!(matches!(lane.on_credit(1, &endless), Err(LaneFault::Credit { .. })));
@@ -170,7 +171,7 @@ fn credit_that_cannot_be_is_a_fault() {
 }
 
 #[test]
-fn a_message_is_undecodable_once() {
+fn an_undecodable_message_is_returned_once() {
     let mut lane = attached(9, 900);
     send(&mut lane, b"a");
     send(&mut lane, b"b");
@@ -179,11 +180,11 @@ fn a_message_is_undecodable_once() {
         let skipped = skipped.iter().copied().collect();
         wire::Credit { settled, skipped, ..credit(0, 9, 900) }
     };
-    let found = lane.on_credit(1, &said(1, &[1]));
+    let found = lane.on_credit(1, &said(1, &[1])).map(drop);
     assert_eq!(found, Err(LaneFault::Skipped { expected: 1, found: 1 }));
-    lane.on_credit(1, &said(2, &[0])).unwrap();
-    assert!(lane.ledger().balances());
-    assert_eq!((lane.ledger().taken, lane.ledger().dropped.decode), (1, 1));
+    assert_eq!(bodies(&lane.on_credit(1, &said(1, &[0])).unwrap()), [b"a"]);
+    assert!(lane.on_credit(1, &said(2, &[0])).unwrap().is_empty());
+    assert_eq!((lane.ledger().taken, lane.ledger().rerouted, lane.unsettled()), (1, 1, 0));
 }
 
 #[test]
@@ -192,14 +193,16 @@ fn messages_settle_inside_a_segment() {
     let cells: Vec<_> = (0..5).map(|n| tracked(&mut lane, &[n])).collect();
     assert_eq!(polled(&mut lane, 1).len(), 1);
     let skipping = wire::Credit { skipped: Skipped::from_iter([1]), ..credit(3, 9, 100) };
-    lane.on_credit(1, &skipping).unwrap();
-    assert_eq!((account(&lane), lane.settled()), ([5, 2, 0, 1, 2], 3));
+    let unreadable = lane.on_credit(1, &skipping).unwrap();
+    assert_eq!(bodies(&unreadable), [[1]]);
+    assert!(unreadable[0].message.meta.has_receipt(&cells[1]));
+    assert_eq!((account(&lane), lane.settled()), ([5, 2, 0, 0, 2], 3));
     let outcomes: Vec<_> = cells.iter().map(|cell| cell.outcome()).collect();
-    let (taken, bad) = (Some(Outcome::Taken), Some(Outcome::Undecodable));
-    assert_eq!(outcomes, [taken, bad, taken, None, None]);
+    let taken = Some(Outcome::Taken);
+    assert_eq!(outcomes, [taken, None, taken, None, None]);
     lane.on_credit(1, &credit(3, 9, 100)).unwrap();
-    assert_eq!(account(&lane), [5, 2, 0, 1, 2], "old news");
-    let found = lane.on_credit(1, &credit(6, 9, 100));
+    assert_eq!(account(&lane), [5, 2, 0, 0, 2], "old news");
+    let found = lane.on_credit(1, &credit(6, 9, 100)).map(drop);
     assert_eq!(found, Err(LaneFault::Settled { expected: 5, found: 6 }));
 
     let back = lane.on_closed(4, &Skipped::from_iter([1])).unwrap();
@@ -207,13 +210,13 @@ fn messages_settle_inside_a_segment() {
     assert!(back[0].message.flags.has(Flags::REROUTED.with(Flags::TRACKED)));
     assert!(back[0].message.meta.has_receipt(&cells[4]));
     assert_eq!((cells[3].outcome(), cells[4].outcome()), (taken, None));
-    assert_eq!(account(&lane), [5, 3, 0, 1, 0]);
-    assert!(lane.ledger().rerouted == 1 && !lane.is_open() && !lane.has_frames_for(2));
+    assert_eq!(account(&lane), [5, 3, 0, 0, 0]);
+    assert!(lane.ledger().rerouted == 2 && !lane.is_open() && !lane.has_frames_for(2));
     assert!(
         lane.abort().is_empty() && lane.on_closed(5, &Skipped::default()).unwrap().is_empty(),
         "late"
     );
-    assert_eq!(account(&lane), [5, 3, 0, 1, 0]);
+    assert_eq!(account(&lane), [5, 3, 0, 0, 0]);
 }
 
 #[test]

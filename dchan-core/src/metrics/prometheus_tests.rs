@@ -136,7 +136,15 @@ fn durations() -> Durations {
 
 fn metrics() -> Metrics {
     let dropped = Dropped { decode: 3, no_receiver: 4, failed: 5, left: 0 };
-    let ledger = Ledger { accepted: 15, taken: 1, unknown: 2, dropped, in_flight: 5, rerouted: 6 };
+    let ledger = Ledger {
+        accepted: 15,
+        taken: 1,
+        unknown: 2,
+        dropped,
+        in_flight: 5,
+        rerouted: 6,
+        ..Ledger::default()
+    };
     let sample = |name, label| Sample { name, help: "Some\nlog.", label, value: 0.5 };
     let status = MembershipStatus {
         samples: vec![

@@ -152,7 +152,8 @@ impl<T: DeserializeOwned + Send + 'static> OpenWorker<T> {
     /// `Ok` reports the job as done. An error, a panic or the [time limit](Self::within) fails the attempt, with that
     /// reason. The handler can also settle the job itself, for example with [`refuse`](Job::refuse) or
     /// [`snooze`](Job::snooze), and its result is then ignored. It is stopped at its next `await` if its job is
-    /// [cancelled](Job::cancelled), or if the time of a shutdown has run out.
+    /// [cancelled](Job::cancelled), or if the time of a shutdown has run out. The job then keeps its attempt, unless
+    /// that was its last.
     ///
     /// ```
     /// # use std::time::Duration;

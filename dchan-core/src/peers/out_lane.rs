@@ -64,7 +64,7 @@ pub(crate) trait LaneOwner: Send + Sync {
     fn unreachable(&self, lane: &OutLane);
     /// Called when the receiver's process is presumed gone: it is silent, and its port is closed (protocol rule 3). The
     /// presumption may be wrong, so the owner gives the lane up only if it has requests, or messages that may be
-    /// delivered twice (rule 30).
+    /// delivered twice or hold up their keys (rule 30).
     fn presumed_gone(&self, lane: &Arc<OutLane>);
     /// Whether the owner has sent broadcasts. The next one may then have to wait for any of its lanes.
     fn has_broadcast(&self) -> bool {

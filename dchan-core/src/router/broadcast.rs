@@ -46,15 +46,14 @@ use crate::{
     lane::{Content, CopyMark, EncodeFault, Message, Meta},
     peers::{AwaitedView, OutLane, OutLaneState, Source, StreamPart},
     timers::in_runtime,
-    wire::{Flags, ReceiverKind},
+    wire::{Flags, NextBroadcast, ReceiverKind},
 };
 
 /// The broadcasts of a router. The lock of the router's state guards them.
 pub(super) struct Broadcasts {
     /// Identifies the sequence of these broadcasts to their receivers.
     stream: u64,
-    /// The number of the next broadcast. It starts at 1, because 0 in a lane's `next_copy` means that it has had none.
-    next_number: u64,
+    next: NextBroadcast,
     /// The last broadcast, if new receivers get it.
     retained: Option<Arc<dyn Retained>>,
     stalls: Stalls,
@@ -63,39 +62,46 @@ pub(super) struct Broadcasts {
 
 impl Broadcasts {
     pub(super) fn new(stream: u64) -> Self {
-        Self { stream, next_number: 1, retained: None, stalls: Stalls::default(), sharing: None }
+        Self {
+            stream,
+            next: NextBroadcast::FIRST,
+            retained: None,
+            stalls: Stalls::default(),
+            sharing: None,
+        }
     }
 
     /// Tells a new lane which broadcasts its receiver is due. `earlier` is the part of the lane that it replaces.
     pub(super) fn begin_lane(&self, route: &Route, earlier: Option<StreamPart>) {
-        let Self { stream, next_number, .. } = *self;
+        let Self { stream, next, .. } = *self;
         match route {
             Route::Remote(lane) => {
                 let part = match earlier {
-                    Some(earlier) => earlier.resumed_at(next_number),
-                    None => StreamPart::new(stream, next_number),
+                    Some(earlier) => earlier.resumed_at(next),
+                    None => StreamPart::new(stream, next),
                 };
                 lane.update(|out| out.set_stream(part));
             }
             Route::Local(lane) => {
-                lane.tell_next_broadcast(stream, next_number);
+                lane.tell_next_broadcast(stream, next);
             }
         }
     }
 
     /// Whether any broadcast was sent.
     pub(super) fn has_sent(&self) -> bool {
-        self.next_number > 1
+        self.next != NextBroadcast::FIRST
     }
 
     /// The mark of the next broadcast. Only a broadcast that is retained has a `time`.
     pub(super) fn next_mark(&self, time: Option<u64>) -> CopyMark {
-        CopyMark { stream: self.stream, number: self.next_number, time, is_late: false }
+        let NextBroadcast { number, retained_before } = self.next;
+        CopyMark { stream: self.stream, number, retained_before, time, is_late: false }
     }
 
     /// Records that the broadcast with the [next mark](Self::next_mark) is sent.
-    pub(super) fn on_sent(&mut self) {
-        self.next_number += 1;
+    pub(super) fn on_sent(&mut self, mark: CopyMark) {
+        self.next = mark.following();
     }
 
     /// The time for the mark of the next retained broadcast. It is later than that of the last one, whatever the clock
@@ -264,7 +270,7 @@ impl Router {
 
         let mut replaced = None;
         if copies.is_some() && message.fault.is_none() {
-            state.broadcasts.on_sent();
+            state.broadcasts.on_sent(mark);
             if keeps_last {
                 replaced = self.retain(&mut state, message, bytes, mark);
             }
@@ -288,7 +294,7 @@ impl Router {
         clones: &mut Vec<T>,
         first_new_lane: LaneId,
     ) -> Option<usize> {
-        let lanes = state.admit_copies_or_ask(first_new_lane)?;
+        let lanes = state.admit_copies_or_ask(mark, first_new_lane)?;
 
         let len = u64::from(bytes);
         if let Some(max) = lanes.iter().filter_map(Route::max_message).min()
@@ -499,12 +505,12 @@ impl Router {
             return;
         }
 
-        let Broadcasts { stream, next_number, .. } = state.broadcasts;
-        let is_behind = route.ahead().next_copy.load(Ordering::Relaxed) < next_number;
+        let Broadcasts { stream, next, .. } = state.broadcasts;
+        let is_behind = route.ahead().next_copy.load(Ordering::Relaxed) < next.number;
         let is_told = match route {
             _ if !is_behind => true,
-            Route::Remote(lane) => lane.update(|out| out.tell_missed(next_number)),
-            Route::Local(lane) => lane.tell_next_broadcast(stream, next_number),
+            Route::Remote(lane) => lane.update(|out| out.tell_missed(next)),
+            Route::Local(lane) => lane.tell_next_broadcast(stream, next),
         };
         route.ahead().has_missed.store(!is_told, Ordering::Release);
 
@@ -557,9 +563,13 @@ impl Router {
 }
 
 impl State {
-    /// Returns the lanes that get a copy of the next broadcast, or `None` if it must wait for any lane. Each lane
+    /// Returns the lanes that get a copy of the broadcast `mark`, or `None` if it must wait for any lane. Each lane
     /// requests the credit that it lacks, and the lanes that hold up the broadcast are recorded.
-    fn admit_copies_or_ask(&mut self, first_new_lane: LaneId) -> Option<Vec<Route>> {
+    fn admit_copies_or_ask(
+        &mut self,
+        mark: CopyMark,
+        first_new_lane: LaneId,
+    ) -> Option<Vec<Route>> {
         let admissions: Vec<_> = self
             .lanes
             .values()
@@ -579,7 +589,7 @@ impl State {
 
         for route in lanes_with(CopyAdmission::TooNew) {
             if let Route::Remote(lane) = route {
-                lane.update(|out| out.begin_after(self.broadcasts.next_number));
+                lane.update(|out| out.begin_at(mark.following()));
             }
         }
         Some(lanes_with(CopyAdmission::Admitted).cloned().collect())
@@ -631,13 +641,8 @@ impl Route {
         self.ahead().next_copy.store(mark.number + 1, Ordering::Relaxed);
         self.ahead().has_missed.store(false, Ordering::Release);
 
-        // Later broadcasts wait for this lane until its process is known to be lost. A refused connection proves that
-        // only if this node has reached the port before, which `watch_port` tries (protocol rule 3).
-        if is_first
-            && let Self::Remote(lane) = self
-            && let Some(peer) = lane.peer()
-        {
-            peer.watch_port();
+        if is_first {
+            self.watch_process();
         }
     }
 

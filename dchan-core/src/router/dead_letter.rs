@@ -67,7 +67,10 @@ impl Router {
         };
 
         let letter = Letter { reason, attempts, channel: &self.namespace, from: shared.me.id };
+        let receipt = message.meta.receipt.clone();
         if let Some(enclosed) = letter.enclose(message, self.max_message) {
+            // If the letter is lost too, its own channel counts that.
+            self.losses.on_dead_letter(receipt.as_deref());
             dead_letters.accept_letter(enclosed);
         }
     }

@@ -45,6 +45,10 @@ use crate::{
 /// How often a router checks the memory budget while it is exhausted. Other channels release memory without notice.
 const BUDGET_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
+/// A message is given up once so many receivers have failed to decode it and have left. A program that ends at that
+/// error would otherwise get the message again after each restart, for ever.
+const MAX_DEPARTED_RECEIVERS: usize = 15;
+
 /// A part of the router's [`State`] that all modules can read, but only this one can change.
 #[derive(Default)]
 pub(super) struct Dispatched<T>(T);
@@ -455,16 +459,27 @@ impl Dispatch<'_> {
         self.effects.has_progressed |= placement.has_placed;
         self.give_up_all(placement.unsendable, &Reason::Unsendable);
 
-        // A message that no receiver can decode waits a while for a new receiver. It does not wait if a caller or a
-        // queue handles that outcome, or if the node stops.
         for message in unreadable {
-            if router.namespace.is_service() || router.choice.is_for_queue() || router.is_closed() {
-                self.give_up(message, Reason::Unreadable);
-            } else {
+            if self.may_wait_for_new_receiver(&message) {
                 let until = Instant::now() + router.peers.shared.config.times.lane;
                 self.state.backlog.0.delay(Delayed::Unreadable(message), until);
+            } else {
+                self.give_up(message, Reason::Unreadable);
             }
         }
+    }
+
+    /// Whether a message that no receiver can decode waits a while for a new one.
+    fn may_wait_for_new_receiver(&self, message: &Message) -> bool {
+        let router = self.router;
+        // A caller or a queue handles that outcome itself, and a private channel gets no other receiver.
+        if router.namespace.is_internal() || router.choice.is_for_queue() || router.is_closed() {
+            return false;
+        }
+
+        let failed = message.meta.destination.excluded().iter();
+        let departed = failed.filter(|receiver| !self.state.lanes.contains_key(receiver));
+        departed.count() < MAX_DEPARTED_RECEIVERS
     }
 
     /// Tells senders and lanes how much credit the backlog needs, and reserves its memory.

@@ -19,7 +19,6 @@ use crate::{
     inbox::Body,
     lane::{Message, Outcome, ReceiptCell, Returned},
     peers::{LaneOwner, OutLane, OutLaneState, TakeBack},
-    wire::NackReason,
 };
 
 impl Router {
@@ -70,14 +69,19 @@ impl Router {
         }
     }
 
-    /// Takes back a job that a worker of this process has returned unfinished.
-    pub(super) fn take_back_job(&self, lane: &LocalLane, number: u64, why: NackReason, job: Body) {
-        let given_up = self.change(|dispatch| match lane.take_back_job(number, why, job) {
+    /// Takes back a message that a receiver of this process has not finished, or could not decode. `take` removes it
+    /// from its lane, or fails with its value if it was given up before.
+    pub(super) fn take_back_local(
+        &self,
+        lane: &LocalLane,
+        take: impl FnOnce() -> Result<Vec<Returned>, Body>,
+    ) {
+        let given_up = self.change(|dispatch| match take() {
             Ok(returned) => {
                 dispatch.take_back(returned, lane.receiver(), lane.ledger().taken);
                 None
             }
-            Err(job) => Some(job),
+            Err(value) => Some(value),
         });
 
         // The value may hold a sender of this channel, whose `Drop` locks the state.
@@ -151,9 +155,13 @@ impl LaneOwner for Router {
         }
     }
 
-    /// Gives up the lane at once, instead of after a timeout, if it has requests or its messages can be redelivered
-    /// (protocol rule 30).
+    /// Gives up the lane at once, instead of after a timeout, if it has requests, or if its messages can be
+    /// redelivered or hold up their keys (protocol rule 30).
     fn presumed_gone(&self, lane: &Arc<OutLane>) {
+        // Its keys move to others, and broadcasts do not wait for a process that is lost. This comes first, so that no
+        // keyed message enters the lane after the decision below.
+        self.change(|dispatch| dispatch.on_lanes_changed());
+
         let is_lost = lane.is_lost();
         // A private channel has no other receiver to fail over to. The peer ends its lane once the process is lost.
         let may_give_up =
@@ -165,9 +173,6 @@ impl LaneOwner for Router {
         {
             peer.give_up_lane(lane);
         }
-
-        // The keys of an idle worker move to others, and broadcasts do not wait for a process that is lost.
-        self.change(|dispatch| dispatch.on_lanes_changed());
     }
 
     fn has_broadcast(&self) -> bool {
@@ -203,20 +208,27 @@ impl LaneOwner for Router {
 /// Whether the messages of a lane to a process that is presumed gone should go to other receivers at once.
 ///
 /// A message that must not be delivered twice would end as unknown. So it keeps the lane, unless the process `is_lost`
-/// for certain and other messages can be redelivered.
+/// for certain and other messages would wait with it: those that can be redelivered, or later ones with its key.
 fn can_fail_over(out: &OutLaneState, is_lost: bool) -> bool {
     if out.lane.unsettled() == 0 {
         return false;
     }
-    out.lane.redeliverable().all(identity) || (is_lost && out.lane.redeliverable().any(identity))
+    if out.lane.redeliverable().all(identity) {
+        return true;
+    }
+    is_lost && (out.lane.has_keys() || out.lane.redeliverable().any(identity))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::{
-        Boot, MemoryNetwork, Namespace, StaticMembership, inbox::Inbox, lane::Volume,
-        node::tests::node, router::values::erase, wire::Flags,
+        Boot, MemoryNetwork, Namespace, StaticMembership,
+        inbox::Inbox,
+        lane::Volume,
+        node::tests::node,
+        router::values::erase,
+        wire::{Flags, NackReason},
     };
 
     /// Stands for a job with a sender in it, whose `Drop` needs the lock of the router.
@@ -248,7 +260,7 @@ mod tests {
         // The lane has no open job with this number, as after it was given up.
         let value = erase(NeedsLock { router: router.clone() }, 0);
         let job = Body::Values(value.into_queue(Flags::default(), None));
-        router.take_back_job(&lane, 0, NackReason::Returned, job);
+        router.take_back_local(&lane, || lane.take_back_job(0, NackReason::Returned, job));
         assert_eq!(Arc::strong_count(&router), 1, "the job is dropped");
 
         node.shutdown().await.unwrap();

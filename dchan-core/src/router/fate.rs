@@ -7,6 +7,7 @@
 //! - none: the receiver has not begun the message.
 //! - `Unreadable`: the receiver could not decode it.
 //! - `Failed`: an attempt has failed, and another one may succeed.
+//! - `Snoozed`, `Interrupted` and `WorkerStopped`: an attempt has ended, and the message is not to blame.
 //! - `Refused`: the worker says that no attempt can succeed.
 //! - `Lost`: the lane was aborted after the message was sent, so the receiver may have begun it.
 //!
@@ -69,6 +70,8 @@ pub(super) enum Reason {
     Failed(Failure),
     /// No receiver can decode it.
     Unreadable,
+    /// It is a copy of a broadcast that its receiver cannot decode.
+    UnreadableCopy,
     /// It cannot be encoded, or is too large for the receivers.
     Unsendable,
     /// It is a copy of a broadcast for a receiver that has left.
@@ -117,7 +120,10 @@ impl Circumstances<'_> {
         let Message { flags, meta, .. } = message;
         if flags.is_copy() {
             // A copy of a broadcast belongs to one receiver (protocol rule 41).
-            return Some(Reason::Left);
+            return match failure {
+                Some(Failure::Unreadable) => Some(Reason::UnreadableCopy),
+                _ => Some(Reason::Left),
+            };
         }
         if meta.is_taken() {
             // A worker that was considered lost has finished the job meanwhile.
@@ -131,18 +137,14 @@ impl Circumstances<'_> {
         let is_for_queue = self.choice.is_for_queue();
 
         match failure {
-            // A queue schedules the next attempt itself.
-            Some(failure @ (Failure::Failed(..) | Failure::Refused(_)))
-                if is_bound || is_for_queue =>
-            {
-                Some(Reason::Failed(failure.clone()))
-            }
-            Some(Failure::Unreadable) if is_bound => Some(Reason::Unreadable),
+            Some(Failure::Unreadable) => is_bound.then_some(Reason::Unreadable),
             None | Some(Failure::Lost) if is_bound || self.has_resigned() => {
                 Some(Reason::NoReceiver)
             }
             Some(Failure::Lost) if is_for_queue => Some(Reason::WorkerLost),
             None if is_for_queue => Some(Reason::Recalled),
+            // A queue schedules the next attempt itself.
+            Some(failure) if is_bound || is_for_queue => Some(Reason::Failed(failure.clone())),
             _ => None,
         }
     }
@@ -167,10 +169,7 @@ impl Circumstances<'_> {
             // The receiver is gone, so there is nothing to wait for and no receiver to avoid.
             return match retry {
                 Retry::After(_) => Fate::Reroute(message),
-                Retry::GiveUp => {
-                    let last_failure = Failure::Failed(failure.reason().into(), None);
-                    Fate::GiveUp(message, Reason::Failed(last_failure))
-                }
+                Retry::GiveUp => Fate::GiveUp(message, Reason::Failed(failure)),
             };
         }
 
@@ -228,6 +227,10 @@ impl Reason {
             }
             Self::Failed(_) => ledger.dropped.failed += 1,
             Self::Unreadable | Self::Unsendable => ledger.dropped.decode += 1,
+            Self::UnreadableCopy => {
+                ledger.dropped.decode += 1;
+                ledger.lost_copies.dropped += 1;
+            }
             Self::Left => ledger.dropped.left += 1,
         }
     }
@@ -240,7 +243,9 @@ impl Reason {
         match self {
             Self::NoReceiver | Self::Left => receipt.settle(message.outcome_if_dropped()),
             Self::Failed(failure) => receipt.fail(failure.clone()),
-            Self::Unreadable | Self::Unsendable => receipt.settle(Outcome::Undecodable),
+            Self::Unreadable | Self::UnreadableCopy | Self::Unsendable => {
+                receipt.settle(Outcome::Undecodable)
+            }
             // The queue reads this outcome as `JobOutcome::Returned`.
             Self::Recalled => receipt.settle(Outcome::NoReceiver),
             // The late report of the worker settles the receipt.

@@ -356,6 +356,11 @@ impl Keys {
             }
             _ => None,
         };
+        if let Some(owner) = owner
+            && old_receiver != Some(owner.receiver())
+        {
+            owner.watch_process();
+        }
         published.set(owner, version, position);
         slot_lane.set(owner.cloned(), if is_final { version } else { NO_VERSION });
 
@@ -518,19 +523,21 @@ impl SlotLane {
 }
 
 /// Whether each slot keeps its [owner](owner_of) until the lanes change. That is not so while a receiver may yet give
-/// its first answer, or a worker that is presumed gone may come back.
+/// its first answer, or one that is presumed gone may come back.
 fn are_owners_final(lanes: &BTreeMap<ReceiverId, Route>) -> bool {
-    lanes.values().all(|route| route.has_ever_answered() && !route.is_gone_worker())
+    lanes
+        .values()
+        .all(|route| route.has_ever_answered() && !route.is_presumed_gone())
 }
 
 /// Returns the lane to the receiver that a slot belongs to. Receivers that have never answered and cannot be reached do
-/// not count, and a worker that is presumed gone comes last.
+/// not count, and one that is presumed gone comes last.
 fn owner_of(slot: usize, lanes: &BTreeMap<ReceiverId, Route>) -> Option<&Route> {
     lanes
         .values()
         .filter(|route| !route.takes_only_broadcasts())
         .filter(|route| route.has_ever_answered() || !route.is_unreachable())
-        .max_by_key(|route| (!route.is_gone_worker(), rank(slot, route.receiver())))
+        .max_by_key(|route| (!route.is_presumed_gone(), rank(slot, route.receiver())))
 }
 
 /// Returns the rendezvous hash of a slot and a receiver. It is the same in all processes.
@@ -543,13 +550,23 @@ fn rank(slot: usize, receiver: ReceiverId) -> u64 {
 }
 
 impl Route {
-    /// Whether the lane leads to a worker whose process is presumed gone. Its keys can move at once, because the
-    /// backlog keeps the order of jobs.
-    fn is_gone_worker(&self) -> bool {
+    /// Whether the receiver's process is presumed gone. If that is wrong, its keys only move there and back.
+    fn is_presumed_gone(&self) -> bool {
         let Self::Remote(lane) = self else {
             return false;
         };
-        self.leads_to_worker() && lane.peer().is_some_and(|peer| peer.is_presumed_gone())
+        lane.peer().is_some_and(|peer| peer.is_presumed_gone())
+    }
+
+    /// Makes sure that the end of the receiver's process can be detected, for keys and broadcasts, which wait for this
+    /// very receiver until then. A refused connection proves it only if this node has reached the port before (protocol
+    /// rule 3).
+    pub(super) fn watch_process(&self) {
+        if let Self::Remote(lane) = self
+            && let Some(peer) = lane.peer()
+        {
+            peer.watch_port();
+        }
     }
 }
 

@@ -48,7 +48,7 @@ use crate::{
     inbox::{AckUrgency, AnnouncedType, Body, Core, Inbox, LocalSender},
     lane::{AccountId, Content, Copied, Encoding, Ledger, Message, Meta, Outcome, Returned},
     peers::Ahead,
-    wire::{Flags, NackReason, ReceiverKind},
+    wire::{Flags, NackReason, NextBroadcast, ReceiverKind},
 };
 
 /// The lane from all senders of a channel to a receiver in the same process.
@@ -473,6 +473,22 @@ impl LocalLane {
         self.inbox.with_deferred_effects(|_| read(self.progress()))
     }
 
+    /// Removes the oldest message, which the plain receiver could not decode, and returns it for the router. `value` is
+    /// its content. It is returned as the error if the message was given up before.
+    fn take_back_skipped(&self, value: Body) -> Result<Vec<Returned>, Body> {
+        let mut tally = self.tally();
+        if tally.ledger.in_flight == 0 {
+            return Err(value);
+        }
+
+        let mut returned = Vec::new();
+        for mut message in into_messages(value) {
+            tally.remove_skipped(&mut message);
+            returned.push(Returned::skipped(message, self.receiver()));
+        }
+        Ok(returned)
+    }
+
     // ---- lanes to workers, which settle jobs individually ----
 
     /// Whether the receiver is a worker, whose messages are settled one by one.
@@ -603,10 +619,10 @@ impl LocalLane {
         progress.unsettled > 0 && progress.has_reached(end_of_others)
     }
 
-    /// Tells the receiver that the next broadcast of `stream` which it can get is the number `next`. Does nothing, and returns
+    /// Tells the receiver that the next broadcast of `stream` which it can get is `next`. Does nothing, and returns
     /// `false`, while copies are unsettled, because the receiver must first have counted them. Defers the notifications of the
     /// inbox.
-    pub(super) fn tell_next_broadcast(&self, stream: u64, next: u64) -> bool {
+    pub(super) fn tell_next_broadcast(&self, stream: u64, next: NextBroadcast) -> bool {
         self.inbox.with_deferred_effects(|core| {
             let end_of_copies = self.copied.lock().end().messages;
             let are_settled = self.progress().has_reached(end_of_copies);

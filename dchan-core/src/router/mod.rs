@@ -70,6 +70,7 @@ mod flush;
 mod gate;
 mod keys;
 mod local;
+mod losses;
 mod metrics;
 mod queued;
 mod receivers;
@@ -119,6 +120,7 @@ pub(crate) use self::{
     encode::{is_encoding, is_sending, on_private_sender, pass},
     fate::AttemptRules,
     local::LocalLane,
+    losses::Losses,
     receivers::{LaneSnapshot, follow_round_trips},
     selection::{OpenCall, Outgoing, Reserved, Unassigned},
     values::{LocalItem, Values},
@@ -179,6 +181,7 @@ pub(crate) struct Router {
     keys: Keys,
     /// How many receivers in the membership view the senders choose from.
     listed_receivers: AtomicUsize,
+    pub(crate) losses: Arc<Losses>,
 }
 
 /// The mutable state of a router: its lanes, its backlog, and the ledgers of ended lanes.
@@ -273,6 +276,7 @@ impl Router {
             state: Mutex::new(state),
             keys: Keys::default(),
             listed_receivers: AtomicUsize::new(0),
+            losses: Losses::new(me.clone()),
         })
     }
 

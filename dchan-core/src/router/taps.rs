@@ -98,7 +98,7 @@ impl Router {
         let mut state = self.state.lock();
         // Each copy uses up a number, so that a tap can tell how many it has missed. `None`: it is not retained.
         let mark = state.broadcasts.next_mark(None);
-        state.broadcasts.on_sent();
+        state.broadcasts.on_sent(mark);
 
         let mut accepted = 0;
         for route in state.lanes.values() {

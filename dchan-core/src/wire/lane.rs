@@ -68,13 +68,27 @@ pub(crate) enum Notice {
     /// membership view has that receiver from this version on. The peer's broadcasts wait briefly for this version, so
     /// that they reach that receiver (protocol rule 39).
     View(Version),
-    /// The next broadcast of `stream` that the lane can have is the number `next`. The receiver has missed those since its
+    /// The next broadcast of `stream` that the lane can have is `next`. The receiver has missed those since its
     /// last one or, if it has had none, since the first such notice (protocol rule 40).
-    Missed { stream: u64, next: u64 },
+    Missed { stream: u64, next: NextBroadcast },
     /// The lane ends because the receiver has left the sending node's view, and not because its senders have finished.
     Unlisted,
     /// A message waits for credit, and permits hold all that is left of this limit in messages (protocol rule 14).
     BlockedByPermits { limit: u64 },
+}
+
+/// A place in a stream of broadcasts: just in front of one of them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct NextBroadcast {
+    pub(crate) number: u64,
+    /// How many broadcasts in a row before this one were retained. Each replaced the one before it, so a receiver that
+    /// has missed only those lacks nothing.
+    pub(crate) retained_before: u64,
+}
+
+impl NextBroadcast {
+    /// The beginning of a stream. Its number is 1, because 0 stands for no broadcast.
+    pub(crate) const FIRST: Self = Self { number: 1, retained_before: 0 };
 }
 
 /// The type of the messages that follow in this lane, until the next frame of this kind or [`LaneFrame::UnknownType`].
@@ -363,7 +377,7 @@ mod tests {
     fn notices_are_read_as_they_were_written() {
         for notice in [
             Notice::View(Version(7)),
-            Notice::Missed { stream: 5, next: 300 },
+            Notice::Missed { stream: 5, next: NextBroadcast { number: 300, retained_before: 2 } },
             Notice::Unlisted,
             Notice::BlockedByPermits { limit: 4 },
         ] {

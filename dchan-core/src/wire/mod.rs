@@ -16,7 +16,9 @@ use crate::Breach;
 
 pub(crate) use control::{Closed, Control, Credit, Hello, ReceiverKind, Refusal, Resumed, shown};
 pub(crate) use heartbeat::Heartbeat;
-pub(crate) use lane::{Attach, Chunk, DataHeader, HEADER, LaneFrame, Notice, TypeSchema, Want};
+pub(crate) use lane::{
+    Attach, Chunk, DataHeader, HEADER, LaneFrame, NextBroadcast, Notice, TypeSchema, Want,
+};
 pub(crate) use record::{
     Flags, RECORD_HEADER, Record, RecordCursor, Records, check_headers, put_record_header,
     withdraw_record,

@@ -5,9 +5,11 @@
 //! then go to other workers, so a worker's outcome *counts* only if the sending node still accepts it as the job's
 //! result.
 
+use std::time::Duration;
+
 use serde::{Deserialize, Serialize};
 
-use crate::LaneId;
+use crate::{LaneId, base::retry::Failure};
 
 /// The size in memory that is counted for a run of finished jobs, and for a nacked job without its reason.
 const OUTCOME_BYTES: usize = 16;
@@ -38,6 +40,12 @@ pub(crate) enum NackReason {
     Undecodable,
     /// As `Failed`, with the time in milliseconds after which the next attempt may begin.
     Later(String, u64),
+    /// The worker has postponed it by this time in milliseconds.
+    Snoozed(u64),
+    /// The worker has cut it short for the sake of another job.
+    Interrupted,
+    /// It has outlasted the shutdown of its worker.
+    WorkerStopped,
 }
 
 /// Confirms that the sending node has received reports of a lane.
@@ -94,11 +102,40 @@ impl Report {
 }
 
 impl NackReason {
+    /// Returns the failure that the sending node decides by. `None` if the worker had not started the job.
+    pub(crate) fn into_failure(self) -> Option<Failure> {
+        let failure = match self {
+            Self::Returned => return None,
+            Self::Failed(reason) => Failure::Failed(reason, None),
+            Self::Refused(reason) => Failure::Refused(reason),
+            Self::Undecodable => Failure::Unreadable,
+            Self::Later(reason, millis) => {
+                Failure::Failed(reason, Some(Duration::from_millis(millis)))
+            }
+            Self::Snoozed(millis) => Failure::Snoozed(Duration::from_millis(millis)),
+            Self::Interrupted => Failure::Interrupted,
+            Self::WorkerStopped => Failure::WorkerStopped,
+        };
+        Some(failure)
+    }
+
+    /// Returns the failure that the worker counts and logs. `None` if the job has not begun, or is only postponed.
+    pub(crate) fn failed_attempt(&self) -> Option<Failure> {
+        match self {
+            Self::Returned | Self::Undecodable | Self::Snoozed(_) => None,
+            _ => self.clone().into_failure(),
+        }
+    }
+
     /// The length of the text that describes the failure, or 0 if there is none.
     fn text_len(&self) -> usize {
         match self {
             Self::Failed(text) | Self::Refused(text) | Self::Later(text, _) => text.len(),
-            Self::Returned | Self::Undecodable => 0,
+            Self::Returned
+            | Self::Undecodable
+            | Self::Snoozed(_)
+            | Self::Interrupted
+            | Self::WorkerStopped => 0,
         }
     }
 }

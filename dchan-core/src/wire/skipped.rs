@@ -40,6 +40,10 @@ impl Skipped {
         self.0.len() * size_of::<Range<u64>>()
     }
 
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     /// The lowest number in the set.
     pub(crate) fn first(&self) -> Option<u64> {
         self.0.front().map(|run| run.start)
@@ -55,11 +59,6 @@ impl Skipped {
         // Only the first run that ends behind `seq` can contain it.
         let index = self.0.partition_point(|run| run.end <= seq);
         self.0.get(index).is_some_and(|run| run.start <= seq)
-    }
-
-    /// The number of skipped messages from `seq` on.
-    pub(crate) fn count_from(&self, seq: u64) -> u64 {
-        self.0.iter().map(|run| run.end.saturating_sub(run.start.max(seq))).sum()
     }
 }
 
@@ -144,7 +143,6 @@ mod tests {
             [2, 3, 4, 5, 6, last, last + 1].map(|seq| skipped.contains(seq)),
             [false, true, false, false, true, true, false]
         );
-        assert_eq!([0, 4, last].map(|seq| skipped.count_from(seq)), [1 + (1 << 60), 1 << 60, 1]);
         skipped.forget_below(last);
         assert_eq!(skipped, Skipped::from_iter([last]));
         skipped.forget_below(last + 1);

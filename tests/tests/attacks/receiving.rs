@@ -111,6 +111,7 @@ async fn lies_about_what_was_taken(cluster: Arc<Cluster>) {
     cluster.list.change(&[gone]);
     let ledger = pair.b.ledger(BAIT);
     assert!(ledger.balances() && ledger.accepted == handed, "{ledger}");
+    assert_eq!(sender.flush().await.unwrap_err().unknown, handed);
     drop(sender);
     pair.finish().await;
 }

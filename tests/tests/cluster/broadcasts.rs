@@ -8,8 +8,8 @@ use std::{
     time::Duration,
 };
 
-use dchan_conformance::cluster::{Cluster, PATIENCE, soon, stop};
-use dchan_core::{Change, Incarnation, Node, Receiver, ShutdownError};
+use dchan_conformance::cluster::{Cluster, soon, stop};
+use dchan_core::{Change, Incarnation, Node, Receiver, RecvError, ShutdownError};
 use fastrand::Rng;
 use tokio::{
     task::JoinSet,
@@ -23,6 +23,10 @@ async fn take(receiver: &mut Receiver<u64>, next: Option<u64>, most: Duration) -
     let Ok(got) = timeout(most, receiver.recv_delivery()).await else {
         return next;
     };
+    // A receiver that has opened while its node was cut off misses broadcasts. The next delivery says how many.
+    if got == Err(RecvError::Gap) {
+        return next;
+    }
     let delivery = got.unwrap().expect("it is open");
     if let Some(next) = next {
         let (value, missed) = (delivery.value, delivery.missed);
@@ -68,9 +72,8 @@ async fn each_receiver_gets_all_or_knows_how_many_are_missing(cluster: Arc<Clust
     for node in &nodes {
         let mut receiver = node.receiver::<u64>("n").await.unwrap();
         staying.spawn(async move {
-            let mut next = Some(0);
-            while next < Some(total) {
-                next = take(&mut receiver, next, PATIENCE).await;
+            for number in 0..total {
+                assert_eq!(receiver.recv().await, Ok(Some(number)));
             }
             assert_eq!(receiver.take_missed(), 0);
         });

@@ -150,6 +150,7 @@ async fn a_partition_longer_than_the_lane_time(cluster: Arc<Cluster>) {
     let times = given_up(&a, &b).max(given_up(&b, &a));
     assert!(ledger.unknown <= 100 * times, "{ledger}, {times} times given up");
     oracle.check(&[ledger]).await;
+    assert_eq!(sender.flush().await.is_err(), ledger.unknown > 0, "{ledger}");
     stop(a).await;
     stop(b).await;
 }

@@ -212,12 +212,17 @@ async fn what_cannot_be_decoded_is_told(cluster: Arc<Cluster>) {
             );
         }
         assert_eq!(receiver.recv().await.unwrap(), Some(2));
-        let outcome = receipt.taken_within(Duration::from_secs(20)).await;
-        assert_eq!(outcome, Err(ReceiptError::Undecodable));
+
+        let mut other = b.receiver::<String>("n").await.unwrap();
+        for text in ["not a number", "nor this"] {
+            assert_eq!(other.recv().await, Ok(Some(text.into())));
+        }
+        other.hand_back().await;
+        receipt.taken_within(PATIENCE).await.unwrap();
         until("all is settled", || a.ledger("n").in_flight == 0).await;
         let ledger = a.ledger("n");
-        assert_eq!(ledger.taken - before.taken, 2, "{ledger}");
-        assert_eq!(ledger.dropped.decode - before.dropped.decode, 2, "{ledger}");
+        assert_eq!(ledger.taken - before.taken, 4, "{ledger}");
+        assert_eq!(ledger.rerouted - before.rerouted, 2, "{ledger}");
         assert!(ledger.balances(), "{ledger}");
         receiver.hand_back().await;
     }

@@ -69,7 +69,7 @@ async fn a_receiver_with_another_type_than_a_sender_beside_it_says_which() {
     let sender = node.sender::<&'static str>("greetings").await.unwrap();
     sender.send("hello").await.unwrap();
     receiver.recv().await.unwrap_err();
-    let lines = capture.saying("messages dropped: sender and receiver have different types");
+    let lines = capture.saying("messages skipped: sender and receiver have different types");
     let why = lines[0].field("why").unwrap();
     assert!(why.contains("text"), "{why}");
     stop(node).await;

@@ -1,35 +1,17 @@
-//! Why an attempt has ended without success. Only its reason is sent and stored, so the cause is parsed from that text.
-//!
-//! Data directories have these texts, so they never change.
+//! Why an attempt has ended without success. Code decides by this, and never by the words of a reason.
 
-/// The reason with which a worker asks for a delay that uses no attempt.
-pub const SNOOZED: &str = "its worker has snoozed it";
-
-/// The reason of an attempt that was ended for the sake of another job. Such an attempt does not count, unless it was
-/// the last one.
-pub const INTERRUPTED: &str = "its command was ended because of another job";
-
-/// The reason that a worker gives for a handler that was still running at the end of a shutdown.
-pub(crate) const NODE_STOPPED: &str = "its node has stopped";
-
-/// The reason that the sending node gives for a job whose worker has left without an outcome.
-pub(crate) const WORKER_STOPPED: &str = "the worker stopped";
-
-/// The reason of a job whose worker's process has ended, or was unreachable for too long.
-pub(super) const WORKER_LOST: &str = "the process that had it is gone";
-
-/// The reason of a job whose attempt has ended because no worker had it after a failover.
-pub const MISSING_JOB: &str =
-    "it was handed out when the leader changed, and no worker has it: it may never have begun";
-
-/// Follows the reason of a [loss](Cause::is_loss) that is not the first in a row.
-pub const LOST_AGAIN: &str = " (again)";
+use serde::{Deserialize, Serialize};
 
 /// Why an attempt has ended without success.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+///
+/// Data directories have the positions of the variants, so a new one goes last.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum Cause {
     /// The worker has reported a failure: an error, a panic, its time limit or a refusal.
     Failed,
+    /// The worker has postponed the job.
+    Snoozed,
     /// The worker's command was ended because of another job.
     Interrupted,
     /// The worker has shut down before the job ended.
@@ -41,22 +23,9 @@ pub enum Cause {
 }
 
 impl Cause {
-    /// All causes.
-    pub const ALL: [Self; 5] =
+    /// The causes by which the metrics count reruns. A job that is snoozed goes on as planned, and is no rerun.
+    pub const OF_RERUNS: [Self; 5] =
         [Self::Failed, Self::Interrupted, Self::WorkerStopped, Self::WorkerLost, Self::Failover];
-
-    /// Returns the cause of an attempt that has ended with this reason.
-    pub fn of(reason: &str) -> Self {
-        match reason {
-            INTERRUPTED => Self::Interrupted,
-            NODE_STOPPED | WORKER_STOPPED => Self::WorkerStopped,
-            _ => match reason.strip_suffix(LOST_AGAIN).unwrap_or(reason) {
-                WORKER_LOST => Self::WorkerLost,
-                MISSING_JOB => Self::Failover,
-                _ => Self::Failed,
-            },
-        }
-    }
 
     /// Returns whether the attempt is a *loss*: its process may have died, and the job may be what has killed it.
     pub fn is_loss(self) -> bool {
@@ -67,6 +36,7 @@ impl Cause {
     pub fn name(self) -> &'static str {
         match self {
             Self::Failed => "failed",
+            Self::Snoozed => "snoozed",
             Self::Interrupted => "interrupted",
             Self::WorkerStopped => "worker_stopped",
             Self::WorkerLost => "worker_lost",
@@ -77,23 +47,13 @@ impl Cause {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use super::{Cause::*, *};
 
     #[test]
-    fn the_reasons_that_releases_have_stored_keep_their_causes() {
-        let missing = "it was handed out when the leader changed, and no worker has it: it may never have begun";
-        for (reason, cause) in [
-            ("the process that had it is gone", Cause::WorkerLost),
-            ("the process that had it is gone (again)", Cause::WorkerLost),
-            (missing, Cause::Failover),
-            (&format!("{missing} (again)"), Cause::Failover),
-            ("the worker stopped", Cause::WorkerStopped),
-            ("its node has stopped", Cause::WorkerStopped),
-            ("its command was ended because of another job", Cause::Interrupted),
-            ("no connection (again)", Cause::Failed),
-            ("", Cause::Failed),
-        ] {
-            assert_eq!(Cause::of(reason), cause, "{reason}");
-        }
+    fn causes_keep_the_positions_with_which_they_are_stored() {
+        let causes = [Failed, Snoozed, Interrupted, WorkerStopped, WorkerLost, Failover];
+        let mut buffer = [0; 6];
+        assert_eq!(postcard::to_slice(&causes, &mut buffer).unwrap(), [0, 1, 2, 3, 4, 5]);
+        assert_eq!(postcard::from_bytes::<[Cause; 6]>(&buffer).unwrap(), causes);
     }
 }

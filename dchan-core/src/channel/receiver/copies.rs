@@ -28,14 +28,13 @@ impl RawReceiver {
     /// Whether the receiver must report a gap before it takes the next message of its batch.
     #[inline]
     pub(super) fn is_gap_next(&self) -> bool {
-        self.options.is_some() && self.look_for_gap()
+        self.looks_ahead && self.look_for_gap()
     }
 
     #[inline(never)]
     fn look_for_gap(&self) -> bool {
         let missed = &self.inbox.missed;
-        if missed.reports_gaps()
-            && let Some(batch) = &self.batch
+        if let Some(batch) = &self.batch
             && let Some(mark) = batch.next_mark()
         {
             missed.look_ahead(batch.lane, batch.from, mark);

@@ -28,8 +28,8 @@ use super::{
 use crate::{
     Headers, NodeId, RecvError,
     channel::decode::{DecodedBatch, Item, ValueSlot},
-    inbox::{AckUrgency, Batch, DecodeError, Next, State},
-    lane::{Meta, Outcome, Volume},
+    inbox::{AckUrgency, Batch, Body, DecodeError, Next, State},
+    lane::{Outcome, Volume},
     timers::on_delivery,
 };
 
@@ -181,28 +181,28 @@ impl RawReceiver {
         if let Some(batch) = &mut self.batch {
             let lost = batch.take_lost(self.consumed.bytes);
             self.inbox.on_undecodable(batch.from, &DecodeError::Panicked);
-            self.skip(lost.bytes, lost.meta);
+            self.skip(lost.bytes, lost.body);
         }
     }
 
     /// Counts, logs and settles a message that cannot be decoded, and returns the error.
     #[cold]
-    fn reject(&mut self, bytes: u64, meta: Option<Box<Meta>>, from: NodeId) -> RecvError {
+    fn reject(&mut self, bytes: u64, from: NodeId) -> RecvError {
         let why = self.batch.as_ref().map_or(DecodeError::Value, DecodedBatch::error);
         self.inbox.on_undecodable(from, &why);
-        self.skip(bytes, meta);
+
+        let message = self.batch.as_mut().and_then(DecodedBatch::take_unreadable);
+        self.skip(bytes, message);
         RecvError::Undecodable { from }
     }
 
-    /// Settles a message that cannot be decoded.
-    fn skip(&mut self, bytes: u64, meta: Option<Box<Meta>>) {
+    /// Settles a message that cannot be decoded. Its sender offers it to other receivers, and needs `message` for that
+    /// if it is in this process.
+    fn skip(&mut self, bytes: u64, message: Option<Body>) {
         self.forget_headers();
         self.forget_originals();
-        self.inbox.skip(bytes);
+        self.inbox.skip(bytes, message);
         self.consumed += Volume::new(1, bytes);
-        if let Some(meta) = meta {
-            meta.settle(Outcome::Undecodable);
-        }
     }
 
     /// Acknowledges taken messages immediately if `urgency` requires it, and otherwise later in a batch. If the current
@@ -244,6 +244,12 @@ impl RawReceiver {
     fn begin_batch(&mut self, batch: Batch) {
         // The application may block its thread with these messages, so the watchdog for blocked threads must be alert.
         on_delivery();
+
+        // A sender in this process tells of a gap before it sends the next copy, so its values need no check each.
+        self.looks_ahead = !matches!(batch.body, Body::Values(_));
+        if self.inbox.missed.expects_gaps() {
+            self.check_for_gaps();
+        }
 
         let settles_on_next = self.settings.settle_on_next;
         self.batch = Some(DecodedBatch::new(batch, settles_on_next, self.own_values));
@@ -310,29 +316,37 @@ impl RawReceiver {
         if is_used_up && !self.hold_batch() {
             return false;
         }
-        if self.is_gap_next() {
-            return false;
-        }
         let Some(batch) = &mut self.batch else {
             return false;
         };
+        let from = batch.from;
 
-        // Check this before removing the message: if everything was handed back to the senders in the meantime, a local
-        // value must still be in the batch.
-        self.returned += 1;
-        if !self.inbox.begin_delivery(self.returned) {
-            self.discard_batch();
-            return false;
-        }
-
-        let item = match batch.next_record() {
-            Some(record) => Some(record.decode(slot, &mut self.headers, &self.node)),
-            None => batch.next(slot, &mut self.reassembly, &self.node),
+        // The delivery is announced before the message is removed: if everything was handed back to the senders in the
+        // meantime, a local value must still be in the batch.
+        let item = if let Some(record) = batch.next_record() {
+            self.returned += 1;
+            if !self.inbox.begin_delivery(self.returned) {
+                self.discard_batch();
+                return false;
+            }
+            Some(record.decode(slot, &mut self.headers, &self.node))
+        } else {
+            // The first copy after a gap has a mark, so it is none of those records.
+            if self.is_gap_next() {
+                return false;
+            }
+            self.returned += 1;
+            if !self.inbox.begin_delivery(self.returned) {
+                self.discard_batch();
+                return false;
+            }
+            self.batch
+                .as_mut()
+                .and_then(|batch| batch.next(slot, &mut self.reassembly, &self.node))
         };
         let Some(item) = item else {
             return false;
         };
-        let from = batch.from;
 
         if !self.admit(&item) {
             self.drop_stale_copy(item, from, slot);
@@ -526,7 +540,7 @@ impl RawReceiver {
             self.count_copy();
         }
         if !is_decoded {
-            return Err(self.reject(bytes, meta, from));
+            return Err(self.reject(bytes, from));
         }
 
         if let (Some(meta), Some(headers)) = (&meta, &mut self.headers) {

@@ -167,6 +167,7 @@ async fn an_empty_queue_of_values_is_filled_again_unless_it_is_large() {
         assert_eq!(receiver.recv().await.unwrap(), Some(number));
     }
     assert!(!has_spare(), "nobody knows whether so much is needed again");
+    assert_eq!(sender.flush().await.unwrap_err().dropped, 1);
     let ledger = sender.ledger();
     assert_eq!((ledger.accepted, ledger.taken, ledger.dropped.decode), (1006, 1005, 1), "{ledger}");
     drop((receiver, sender, other));
@@ -251,7 +252,8 @@ async fn a_message_is_handed_back_although_a_stale_broadcast_has_followed_it() {
     assert_eq!(first.recv().await.unwrap(), Some(0));
 
     // The first of these may be sent at once. The others share a frame.
-    let outdated = CopyMark { stream: 1, number: 1, time: Some(0), is_late: true };
+    let outdated =
+        CopyMark { stream: 1, number: 1, retained_before: 0, time: Some(0), is_late: true };
     let marked = Meta { copy: Some(outdated), ..Meta::default() };
     for mut message in [
         Outgoing::new(1u64, Flags::default(), None),

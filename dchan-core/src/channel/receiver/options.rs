@@ -22,7 +22,7 @@ impl<T: Send + 'static> Receiver<T> {
     /// By default, [`recv`](Self::recv) returns [`RecvError::Undecodable`] for each such message, which ends most
     /// receive loops, and it propagates a panic in the message's `Deserialize` implementation.
     ///
-    /// A skipped message is dropped and its sender is notified. The log describes how the types differ, at most five
+    /// A skipped message goes [to other receivers](RecvError::Undecodable), as it does after the error. The log describes how the types differ, at most five
     /// times a minute per channel, and [`NamespaceMetrics::undecodable`](crate::NamespaceMetrics::undecodable) counts
     /// every skipped message. The option adds a few nanoseconds to each message.
     ///
@@ -39,10 +39,11 @@ impl RawReceiver {
         self.options.get_or_insert_default().skips_unreadable = true;
     }
 
-    /// See [`OpenReceiver::report_gaps`](crate::OpenReceiver::report_gaps).
-    pub(crate) fn report_gaps(&mut self) {
+    /// Makes each receive call from now on check for a gap first.
+    #[cold]
+    pub(super) fn check_for_gaps(&mut self) {
         self.options.get_or_insert_default();
-        self.inbox.missed.report_gaps();
+        self.looks_ahead = true;
     }
 
     /// Returns whether undecodable messages are skipped.

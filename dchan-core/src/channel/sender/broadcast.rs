@@ -28,7 +28,8 @@ impl<T: Serialize + Clone + Send + 'static> Sender<T> {
     ///
     /// This method waits until every receiver has capacity for one more message, so the slowest receiver applies
     /// backpressure. It skips receivers that this node has never reached, and receivers that have no capacity and whose
-    /// process has exited.
+    /// process has exited. A receiver that was skipped, or was out of the membership view, gets
+    /// [`RecvError::Gap`](crate::RecvError::Gap) unless it has chosen to miss broadcasts.
     ///
     /// All receivers get the broadcasts of one node in the same order. At each receiver, broadcasts are also ordered
     /// with the other messages of this sender, unless those have a [key](crate::OpenSender::keyed).

@@ -5,7 +5,7 @@ use std::{collections::VecDeque, sync::Arc};
 use tokio::time::Instant;
 
 use super::{Arrived, Core, InboxJobId};
-use crate::{base::retry::SNOOZED, metrics::Durations, wire::NackReason};
+use crate::{base::retry::Cause, metrics::Durations, wire::NackReason};
 
 /// The most jobs that a worker times at once. A worker with more slots is assumed to run short jobs, for which reading the
 /// clock is too costly, so it times only a sample.
@@ -40,9 +40,11 @@ pub(crate) struct Activity {
 pub struct FailedAttempt {
     /// `None` for most jobs of a worker with more than 64 slots, which tracks only a sample of them.
     pub job: Option<crate::JobId>,
+    /// Why the attempt has ended.
+    pub cause: Cause,
     /// The reason that the worker gave.
     pub reason: Arc<str>,
-    /// Whether the worker has refused or postponed the job, which says nothing about the worker's health.
+    /// Whether the worker has refused, postponed or cut short the job, which says nothing about the worker's health.
     pub is_deliberate: bool,
 }
 
@@ -93,29 +95,31 @@ impl Activity {
                 self.done += 1;
                 self.failed_in_row = 0;
             }
-            // A snoozed job has run, but is neither done nor failed.
-            Some(NackReason::Later(reason, _)) if reason == SNOOZED => {}
-            Some(
-                NackReason::Failed(reason)
-                | NackReason::Refused(reason)
-                | NackReason::Later(reason, _),
-            ) => {
-                self.failed += 1;
-                self.failed_in_row += 1;
-                if self.recent_failures.len() == MAX_RECENT_FAILURES {
-                    self.recent_failures.pop_front();
-                }
-                self.recent_failures.push_back(FailedAttempt {
-                    job: begun.map(|begun| begun.id),
-                    reason: reason.as_str().into(),
-                    is_deliberate: !matches!(nack, Some(NackReason::Failed(_))),
-                });
-            }
+            Some(nack) => self.on_nacked(begun.map(|begun| begun.id), nack),
         }
 
         if let Some(begun) = begun {
             self.runs.get_or_insert_default().record(begun.at.elapsed());
         }
+    }
+
+    /// Records an attempt that has ended without success. A snoozed job has run, but is neither done nor failed.
+    fn on_nacked(&mut self, job: Option<crate::JobId>, nack: &NackReason) {
+        let Some(failure) = nack.failed_attempt() else {
+            return;
+        };
+        self.failed += 1;
+        self.failed_in_row += 1;
+
+        if self.recent_failures.len() == MAX_RECENT_FAILURES {
+            self.recent_failures.pop_front();
+        }
+        self.recent_failures.push_back(FailedAttempt {
+            job,
+            cause: failure.cause(),
+            reason: failure.reason().into(),
+            is_deliberate: !matches!(nack, NackReason::Failed(_)),
+        });
     }
 
     /// Removes the record of a job's start. `None` if the job has not begun, or is not timed.

@@ -6,7 +6,7 @@
 use super::{Core, State};
 use crate::{
     inbox::Batch,
-    lane::{AccountId, Ledger, Volume},
+    lane::{AccountId, Volume},
 };
 
 /// A batch that a closing receiver has begun.
@@ -62,8 +62,7 @@ impl Core {
 
     fn settle_taken(&mut self, account: AccountId, taken: Volume) {
         if taken.messages > 0 {
-            let outcomes = Ledger { taken: taken.messages, ..Ledger::default() };
-            self.settle_messages(account, taken, outcomes);
+            self.settle_messages(account, taken, None);
         }
     }
 }

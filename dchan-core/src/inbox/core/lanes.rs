@@ -268,9 +268,9 @@ impl Core {
 
         let stream_end = lane.stream_end;
         self.effects.extend(lane.closed_effect());
-        self.end_broadcasts(account, stream_end);
         self.note_uncounted(account);
         self.lanes.remove(&account);
+        self.end_broadcasts(account, stream_end);
         self.pending_acks.retain(|pending| *pending != account);
         self.window.remove(account);
     }

@@ -6,8 +6,8 @@
 
 use super::{Core, CurrentBatch, Effect, Next, State, credit::CreditRoute};
 use crate::{
-    inbox::{AckUrgency, Batch, Source},
-    lane::{AccountId, ErasedQueue, Ledger, Volume},
+    inbox::{AckUrgency, Batch, Body, Source},
+    lane::{AccountId, ErasedQueue, Volume},
 };
 
 impl Core {
@@ -22,8 +22,7 @@ impl Core {
         let newly_taken = consumed.saturating_sub(current.settled);
         if newly_taken.messages > 0 {
             current.settled = consumed;
-            let outcomes = Ledger { taken: newly_taken.messages, ..Ledger::default() };
-            self.settle_messages(account, newly_taken, outcomes);
+            self.settle_messages(account, newly_taken, None);
         }
 
         match urgency {
@@ -84,31 +83,38 @@ impl Core {
     }
 
     /// Settles the next message of the batch, which could not be decoded, and reports that to its sender at once. The
-    /// caller has [settled](Self::record_taken) those before it.
-    pub(crate) fn skip(&mut self, bytes: u64) {
+    /// caller has [settled](Self::record_taken) those before it. A local sender gets `message`, which is otherwise left.
+    pub(crate) fn skip(&mut self, bytes: u64, message: &mut Option<Body>) {
         let Some(current) = &mut self.current else {
             return;
         };
         let volume = Volume::new(1, bytes);
         current.settled += volume;
         let account = current.account;
+        let Some(lane) = self.lanes.get_mut(&account) else {
+            return;
+        };
 
-        // A sending node finds the message in the lane's list of skipped messages, and a local sender in `outcomes`.
-        if let Some(lane) = self.lanes.get_mut(&account)
-            && matches!(lane.source, Source::Remote { .. })
-        {
-            lane.inbound.record_skipped();
-        }
-        let mut outcomes = Ledger::default();
-        outcomes.dropped.decode = 1;
-
-        self.settle_messages(account, volume, outcomes);
+        // A sending node still has the message, and finds its number in the lane's list of skipped messages.
+        let returned = match lane.source {
+            Source::Remote { .. } => {
+                lane.inbound.record_skipped();
+                None
+            }
+            Source::Local { .. } => message.take(),
+        };
+        self.settle_messages(account, volume, returned);
         self.send_credit(account);
     }
 
-    /// Settles the next messages of a lane, and frees their buffer capacity. Only a local sender needs their
-    /// `outcomes`.
-    pub(super) fn settle_messages(&mut self, account: AccountId, volume: Volume, outcomes: Ledger) {
+    /// Settles the next messages of a lane, and frees their buffer capacity. A local sender counts them as taken, unless
+    /// it gets the one message back as `skipped`.
+    pub(super) fn settle_messages(
+        &mut self,
+        account: AccountId,
+        volume: Volume,
+        skipped: Option<Body>,
+    ) {
         let Some(lane) = self.lanes.get_mut(&account) else {
             return;
         };
@@ -117,7 +123,10 @@ impl Core {
 
         // A local sender is told at once. A sending node is told at once only if it waits (protocol rule 17).
         if let Source::Local { sender, .. } = &lane.source {
-            self.effects.push(Effect::Settled(sender.clone(), outcomes));
+            self.effects.push(match skipped {
+                Some(message) => Effect::Skipped(sender.clone(), message),
+                None => Effect::Taken(sender.clone(), volume.messages),
+            });
         } else if self.window.is_ack_awaited(account) {
             self.send_credit(account);
         } else if self.window.has_full_ack_batch(account) {

@@ -1,7 +1,5 @@
 //! The sink through which a durable queue learns the outcomes of its jobs.
 
-use std::time::Duration;
-
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -13,18 +11,8 @@ use crate::{JobId, base::retry::Failure};
 pub enum JobOutcome {
     /// A worker completed the job.
     Done,
-    /// The attempt failed.
-    Failed {
-        /// The reason for the failure.
-        reason: String,
-        /// The delay that the worker requested before the next attempt.
-        retry_in: Option<Duration>,
-    },
-    /// The worker refused the job, because no attempt can succeed.
-    Refused {
-        /// The reason for the refusal.
-        reason: String,
-    },
+    /// The attempt has ended without success, and the worker has said why or has stopped.
+    Failed(Failure),
     /// The worker was lost, and the job is redelivered to another worker. This outcome is not final: another one
     /// follows.
     Lost,
@@ -47,8 +35,7 @@ impl JobOutcome {
     /// Combines the outcome of a job's message with the failure that caused it, if there was one.
     pub(super) fn new(outcome: Outcome, failure: Option<Failure>) -> Self {
         match (outcome, failure) {
-            (_, Some(Failure::Failed(reason, retry_in))) => Self::Failed { reason, retry_in },
-            (_, Some(Failure::Refused(reason))) => Self::Refused { reason },
+            (_, Some(failure)) => Self::Failed(failure),
             (Outcome::Taken, _) => Self::Done,
             (Outcome::Undecodable, _) => Self::Unreadable,
             (Outcome::NoReceiver, _) => Self::Returned,

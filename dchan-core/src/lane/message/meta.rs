@@ -263,7 +263,13 @@ mod tests {
             job: Some(JobId(0xab)),
             loan: Some(LoanMark { stamp: 255, fence: NonZeroU64::new(26).unwrap() }),
             attempt: Some(Box::new(attempt)),
-            copy: Some(CopyMark { stream: 10, number: 11, time: Some(12), is_late: true }),
+            copy: Some(CopyMark {
+                stream: 10,
+                number: 11,
+                retained_before: 2,
+                time: Some(12),
+                is_late: true,
+            }),
             ..Meta::default()
         };
 

@@ -50,6 +50,8 @@ pub(crate) struct ReceiptCell {
     allows_delayed_ack: bool,
     /// The caller of a request has stopped waiting, so the request must not go to another receiver.
     is_withdrawn: AtomicBool,
+    /// The application has been told that the message is lost, by its receipt or a dead letter.
+    is_reported: AtomicBool,
     /// The receiver that has the message, if it is a request or the job of a queue.
     target: Mutex<Option<Target>>,
     /// Objects in the message that must learn its outcome.
@@ -92,6 +94,11 @@ impl ReceiptCell {
 
     pub(crate) fn is_withdrawn(&self) -> bool {
         self.is_withdrawn.load(Ordering::Relaxed)
+    }
+
+    /// Records that the application is told of the loss of the message. Returns `false` if it was told before.
+    pub(crate) fn mark_reported(&self) -> bool {
+        !self.is_reported.swap(true, Ordering::Relaxed)
     }
 
     /// Records the first receiver of a request. Does nothing if the request has [moved](Self::on_moved) on meanwhile.

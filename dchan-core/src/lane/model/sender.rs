@@ -44,6 +44,8 @@ pub(super) struct Lane {
     pub(super) r: usize,
     /// Messages below this number were sent at least once.
     pub(super) sent: u64,
+    /// How many messages have left the lane because its receiver could not decode them.
+    unreadable: u64,
     pub(super) permits: Vec<Epoch>,
     /// The lane was given up, and the receiving node does not know that yet.
     pub(super) stub: bool,
@@ -248,12 +250,12 @@ impl World {
         let waiting = u64::from(self.senders[s].waits(rules));
         let lanes = &mut self.senders[s].lanes;
         let done = match &control {
-            Control::Resumed(resumed) => lanes
-                .get_mut(&resumed.credit.lane.0)
-                .map_or(Ok(()), |lane| lane.out.on_resumed(epoch, resumed)),
-            Control::Credit(credit) => lanes
-                .get_mut(&credit.lane.0)
-                .map_or(Ok(()), |lane| lane.out.on_credit(epoch, credit)),
+            Control::Resumed(resumed) => {
+                self.acknowledge(s, resumed.credit.lane.0, |out| out.on_resumed(epoch, resumed))
+            }
+            Control::Credit(credit) => {
+                self.acknowledge(s, credit.lane.0, |out| out.on_credit(epoch, credit))
+            }
             Control::Reclaim(id) => {
                 if let Some(Lane { out, .. }) = lanes.get_mut(&id.0) {
                     if out.leads_to_worker() {
@@ -294,7 +296,16 @@ impl Sender {
         let out = Outbound::new(LaneId(id), Namespace::new("orders").unwrap(), receiver);
         self.assigned.insert(id, Vec::new());
         let permits = Vec::new();
-        let lane = Lane { out, r, sent: 0, permits, stub: false, stub_said: 0, gave_back: false };
+        let lane = Lane {
+            out,
+            r,
+            sent: 0,
+            unreadable: 0,
+            permits,
+            stub: false,
+            stub_said: 0,
+            gave_back: false,
+        };
         self.lanes.insert(id, lane);
     }
 }

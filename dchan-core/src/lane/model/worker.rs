@@ -74,7 +74,7 @@ impl World {
             Err(fault) => self.fail(format!("the sender found a fault in {report:?}: {fault}")),
         }
         for super::super::Returned { message, failure, .. } in nacked {
-            let begun = matches!(failure, Some(Failure::Failed(..)));
+            let begun = matches!(failure, Some(Failure::Failed(..) | Failure::WorkerStopped));
             if failure == Some(Failure::Unreadable) {
                 // There is no other worker.
                 self.senders[s].done.dropped.decode += 1;

@@ -8,11 +8,9 @@
 //! collect messages as pairs of their number (`seq`) and the message, oldest first: those that have arrived at a
 //! worker, then the *retained* ones, which are sent and not acknowledged, and then the unsent ones.
 
-use std::time::Duration;
-
 use super::{Limits, Outbound, Phase, RetainedMeta};
 use crate::{
-    base::retry::{Failure, WORKER_STOPPED},
+    base::retry::Failure,
     lane::{LaneFault, Message, Outcome, Returned, Volume, send_buffer::SentFrame},
     wire::{DataHeader, Flags, Skipped},
 };
@@ -68,7 +66,7 @@ impl Outbound {
         settled: u64,
         skipped: &Skipped,
     ) -> Result<Vec<Returned>, LaneFault> {
-        self.settle_below(settled, skipped)?;
+        let mut returned = self.settle_below(settled, skipped)?;
 
         // The jobs that are still at the worker were begun, and not reported. They are retried without a delay.
         let mut begun = Vec::new();
@@ -79,8 +77,7 @@ impl Outbound {
                 request.meta.settle(Outcome::Failed);
             }
         }
-        let failure = Failure::Failed(WORKER_STOPPED.into(), Some(Duration::ZERO));
-        let mut returned = self.return_begun(begun, &failure);
+        returned.extend(self.return_begun(begun, &Failure::WorkerStopped));
 
         // The receiver has named all that it took, so it has certainly not begun the other messages.
         let mut unbegun = Vec::new();
@@ -128,6 +125,7 @@ impl Outbound {
             } else {
                 message.meta.settle(Outcome::Unknown);
                 self.ledger.unknown += 1;
+                self.ledger.lost_copies.unknown += u64::from(message.flags.is_copy());
             }
         }
         returned

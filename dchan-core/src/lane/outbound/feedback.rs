@@ -2,11 +2,11 @@
 //!
 //! `epoch` is the number of the connection on which the feedback has come. Limits of credit count from the lane's
 //! beginning. Sent frames are *retained* until they are acknowledged, so that they can be sent again. *Skipped*
-//! messages are those that the receiver could not decode.
+//! messages are those that the receiver could not decode. They leave the lane, because another receiver may.
 
 use super::{Limits, Outbound, Phase};
 use crate::{
-    lane::{Epoch, LEAST_CREDIT, LaneFault, Outcome, Volume},
+    lane::{Epoch, LEAST_CREDIT, LaneFault, Outcome, Returned, Volume},
     wire::{self, Skipped},
 };
 
@@ -16,14 +16,14 @@ const MAX_CREDIT: u64 = 1 << 42;
 
 impl Outbound {
     /// Handles the answer to `Attach`: frames that have not arrived become unsent again, and the lane gets new credit
-    /// (protocol rule 10). An answer from another connection is ignored.
+    /// (protocol rule 10). An answer from another connection is ignored. Returns the skipped messages.
     pub(crate) fn on_resumed(
         &mut self,
         epoch: Epoch,
         resumed: &wire::Resumed,
-    ) -> Result<(), LaneFault> {
+    ) -> Result<Vec<Returned>, LaneFault> {
         if epoch != self.epoch || self.phase != Phase::Attaching {
-            return Ok(());
+            return Ok(Vec::new());
         }
 
         // The receiver can only lack frames that the lane retains. A frame that is settled in part has certainly
@@ -51,27 +51,28 @@ impl Outbound {
 
         self.phase = Phase::Attached;
         self.unsent.largest = Some(resumed.largest);
-        self.on_credit(epoch, &resumed.credit)?;
+        let unreadable = self.on_credit(epoch, &resumed.credit)?;
 
         // A task still waits for a flush, and the `Want` that requested it may have been lost with the last connection.
         if self.settled < self.signals.flush_below {
             self.signals.want_due = true;
         }
-        Ok(())
+        Ok(unreadable)
     }
 
-    /// Handles a report of settled messages and new credit. A report from another connection is ignored.
+    /// Handles a report of settled messages and new credit. A report from another connection is ignored. Returns the
+    /// skipped messages.
     pub(crate) fn on_credit(
         &mut self,
         epoch: Epoch,
         credit: &wire::Credit,
-    ) -> Result<(), LaneFault> {
+    ) -> Result<Vec<Returned>, LaneFault> {
         if !self.is_attached_to(epoch) {
-            return Ok(());
+            return Ok(Vec::new());
         }
 
         self.check_credit(credit)?;
-        self.settle_below(credit.settled, &credit.skipped)?;
+        let unreadable = self.settle_below(credit.settled, &credit.skipped)?;
 
         let limit = Volume::new(credit.limit_messages, credit.limit_bytes);
         self.limits.granted = self.limits.granted.max(limit);
@@ -80,7 +81,7 @@ impl Outbound {
 
         // The next poll finds out whether the message at the front has enough credit.
         self.signals.blocked = false;
-        Ok(())
+        Ok(unreadable)
     }
 
     /// Returns an error if no correct receiver can have sent `credit`.
@@ -159,12 +160,13 @@ impl Outbound {
     }
 
     /// Settles all messages below the number `settled`. The receiver has taken them, except those in `skipped`, which
-    /// it could not decode. In a lane to a worker the messages have only arrived, and stay unsettled.
+    /// it could not decode, and which are returned. In a lane to a worker the messages have only arrived, and stay
+    /// unsettled.
     pub(super) fn settle_below(
         &mut self,
         settled: u64,
         skipped: &Skipped,
-    ) -> Result<(), LaneFault> {
+    ) -> Result<Vec<Returned>, LaneFault> {
         if settled > self.sent.messages {
             return Err(LaneFault::Settled { expected: self.sent.messages, found: settled });
         }
@@ -174,24 +176,24 @@ impl Outbound {
             return Err(LaneFault::Skipped { expected: settled, found: last_skipped });
         }
         if settled <= self.settled {
-            return Ok(());
+            return Ok(Vec::new());
         }
         if self.leads_to_worker() {
-            return self.move_to_worker(settled);
+            self.move_to_worker(settled)?;
+            return Ok(Vec::new());
         }
 
         // The receiver repeats a skipped message until the lane confirms it, so only the newly settled ones count.
-        let undecodable = skipped.count_from(self.settled);
-        self.ledger.dropped.decode += undecodable;
-        self.ledger.taken += settled - self.settled - undecodable;
+        let has_skipped = skipped.last().is_some_and(|last| last >= self.settled);
+        let unreadable = if has_skipped {
+            self.take_skipped(settled, skipped)
+        } else {
+            Vec::new()
+        };
+        self.ledger.taken += settled - self.settled - unreadable.len() as u64;
 
-        for (seq, receipt) in self.meta.settle(self.settled..settled) {
-            let outcome = if skipped.contains(seq) {
-                Outcome::Undecodable
-            } else {
-                Outcome::Taken
-            };
-            receipt.settle(outcome);
+        for (_, receipt) in self.meta.settle(self.settled..settled) {
+            receipt.settle(Outcome::Taken);
         }
         self.settled = settled;
 
@@ -200,6 +202,34 @@ impl Outbound {
         }
         // The dropped frames may have been the last ones in their buffers, which can then be reused.
         self.unsent.reclaim_buffers();
-        Ok(())
+        Ok(unreadable)
+    }
+
+    /// Restores the unsettled messages in `skipped`, with their receipts. All of them are below the number `end`.
+    #[cold]
+    fn take_skipped(&mut self, end: u64, skipped: &Skipped) -> Vec<Returned> {
+        let first = self.settled;
+        let is_wanted = |seq| seq >= first && skipped.contains(seq);
+
+        // The frames are cloned, because they may have other messages that stay in the lane.
+        let mut frames = Vec::new();
+        for frame in self.retained.iter().take_while(|frame| frame.first_seq < end) {
+            if frame.chunk.is_none() || is_wanted(frame.first_seq) {
+                frames.push(frame.clone());
+            }
+        }
+        let mut messages = Vec::new();
+        self.unpack(frames, is_wanted, &mut messages);
+
+        let mut unreadable = Vec::with_capacity(messages.len());
+        for (_, mut message) in messages {
+            if !message.flags.is_copy() {
+                // The message may wait long for a new receiver, and must not keep its whole frame in memory.
+                message.content.unshare();
+                self.ledger.rerouted += 1;
+            }
+            unreadable.push(Returned::skipped(message, self.receiver));
+        }
+        unreadable
     }
 }

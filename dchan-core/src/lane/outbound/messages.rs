@@ -199,6 +199,11 @@ impl Outbound {
         self.meta.keep_key(self.accepted.messages.saturating_sub(1), key);
     }
 
+    /// Whether any unsettled message has a key.
+    pub(crate) fn has_keys(&self) -> bool {
+        self.meta.keys.iter_from(0).next().is_some()
+    }
+
     /// Whether the message that was accepted last has completed a frame.
     #[inline]
     pub(crate) fn has_filled_frame(&self) -> bool {

@@ -87,7 +87,7 @@ impl Text {
         self.begin(family);
         for queue in &queues {
             // Each cause has a sample from the start, so that a rate shows its first occurrence.
-            for cause in Cause::ALL.map(Cause::name) {
+            for cause in Cause::OF_RERUNS.map(Cause::name) {
                 let labels = with_label(&queue.labels, label("cause", &cause));
                 let reruns = queue.metrics.reruns.get(cause).copied().unwrap_or(0);
                 self.sample(family.name, &labels, reruns);

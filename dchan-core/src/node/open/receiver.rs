@@ -16,7 +16,7 @@ use crate::{
     Change, Namespace, NamespaceError, Node, ReceiverId,
     base::Erased,
     channel::{HostNode, OpenError, RawReceiver, Receiver, Settings},
-    inbox::Inbox,
+    inbox::{Gaps, Inbox},
     lane::{DEFAULT_CAPACITY, Volume},
     log::clamp_setting,
     node::{Inner, guard::NodeGuard, tap::TapHost},
@@ -153,7 +153,8 @@ impl<T> OpenReceiver<T> {
     ///
     /// Use this for a consumer that must never slow down the others, such as a display or a log.
     /// [`Delivery::missed`](crate::Delivery::missed) returns the number of skipped messages, and
-    /// [`report_gaps`](Self::report_gaps) shows where they were.
+    /// [`report_gaps`](Self::report_gaps) shows where they were. Without that option, this receiver gets no
+    /// [`Gap`](crate::RecvError::Gap).
     ///
     /// Beyond the buffer, up to 65,536 broadcasts with 4 MiB in all wait at a sender in another process, so a burst of that size
     /// arrives whole. For all such receivers together, a node holds a quarter of [`Limits::retained`](crate::Limits::retained).
@@ -164,6 +165,9 @@ impl<T> OpenReceiver<T> {
 
     /// Makes `recv` return [`RecvError::Gap`](crate::RecvError::Gap) wherever [broadcasts](crate::Sender::broadcast) may have
     /// been missed, in that place among the messages. A cache then clears itself, and goes on receiving.
+    ///
+    /// A receiver without [`may_miss`](Self::may_miss) gets that error anyway where it has missed broadcasts. This option
+    /// adds the places where that is only possible, and the values of [`keep_last`](crate::OpenSender::keep_last).
     ///
     /// The error does not wait for a later broadcast. It has these causes:
     ///
@@ -232,6 +236,11 @@ impl ReceiverOptions {
             if self.may_miss {
                 inbox.with(|core| core.set_may_miss());
             }
+            if self.report_gaps {
+                inbox.missed.report(Gaps::All);
+            } else if self.may_miss {
+                inbox.missed.report(Gaps::None);
+            }
 
             let host: Arc<dyn HostNode> = if self.is_tap {
                 Arc::new(TapHost(self.guard))
@@ -241,9 +250,6 @@ impl ReceiverOptions {
             let mut receiver = RawReceiver::new(inbox.clone(), host, settings, values_type);
             if self.skip_unreadable {
                 receiver.skip_unreadable();
-            }
-            if self.report_gaps {
-                receiver.report_gaps();
             }
 
             // If this is cancelled, dropping the receiver removes it from the membership view.

@@ -4,7 +4,6 @@ use std::{fmt, future::IntoFuture, ops::RangeInclusive, sync::Arc, time::Duratio
 
 use serde::Serialize;
 use tokio::time::timeout;
-use tracing::warn;
 
 use super::{Opening, Typed};
 use crate::{
@@ -111,9 +110,9 @@ impl<T> OpenSender<T> {
 
     /// Sets the maximum number of attempts: how many times [workers](Node::worker) can start processing one message.
     ///
-    /// The value is clamped to the range 1 to 15. The default is 15. More than one attempt requires
-    /// [`at_least_once`](Self::at_least_once). When the last attempt fails, the message becomes a [dead
-    /// letter](Self::dead_letters), and its receipt and [`flush`](Sender::flush) report the failure.
+    /// The value is clamped to the range 1 to 15. This option implies [`at_least_once`](Self::at_least_once), with which
+    /// the default is 15. A sender with neither makes one attempt. When the last attempt fails, the message becomes a
+    /// [dead letter](Self::dead_letters), and its receipt and [`flush`](Sender::flush) report the failure.
     ///
     /// Losing a worker's process counts as an attempt for each message that the worker held. If you set this option,
     /// the same applies to plain receivers, for which the number of attempts is otherwise unlimited.
@@ -122,7 +121,7 @@ impl<T> OpenSender<T> {
     pub fn attempts(mut self, attempts: u8) -> Self {
         self.options.rules.attempts =
             Some(clamp_setting("attempts", attempts, 1..=Flags::MAX_ATTEMPTS));
-        self
+        self.at_least_once()
     }
 
     /// Sets the delay before a failed message is [retried](Self::attempts), as exponential backoff with jitter.
@@ -147,8 +146,10 @@ impl<T> OpenSender<T> {
 
     /// Sets the channel that serves as the dead-letter queue.
     ///
-    /// A message is sent there as a [`DeadLetter`](crate::DeadLetter) if a worker refuses it or its last
-    /// [attempt](Self::attempts) fails. Dead letters are delivered at least once. While that channel has no receiver,
+    /// A message is sent there as a [`DeadLetter`](crate::DeadLetter) if a worker refuses it, its last
+    /// [attempt](Self::attempts) fails, or no receiver can decode it.
+    ///
+    /// Dead letters are delivered at least once. While that channel has no receiver,
     /// this node buffers up to 1,000 dead letters and 16 MiB in memory, and drops the oldest beyond that. A dead letter
     /// whose own processing fails is dropped, unless a sender of `channel` on this node also has this option.
     ///
@@ -188,7 +189,8 @@ impl<T> OpenSender<T> {
     ///
     /// `key` extracts the key from a message, for example a customer id. Keys are compared by their encoded form, so
     /// `7u32` equals `7u64`. When a receiver opens or closes, only the keys that it gains or loses are reassigned.
-    /// [Broadcasts](Sender::broadcast) ignore keys.
+    /// The keys of a receiver whose process is killed move within about 2 s. [Broadcasts](Sender::broadcast) ignore
+    /// keys.
     ///
     /// [Workers](Node::worker) process jobs with the same key one at a time. A failed job blocks later jobs with its
     /// key until it succeeds or is given up, but does not block other keys. [`send`](Sender::send) returns as soon as
@@ -236,9 +238,6 @@ impl SenderOptions {
                 sender.set_keep_last();
             }
 
-            if !self.at_least_once && self.rules.attempts.is_some_and(|attempts| attempts > 1) {
-                warn!(channel = %router.namespace, "`attempts` has no effect without `at_least_once`: each message has one attempt");
-            }
             // A sender without such options follows the policy that other senders of the router may have set.
             if self.rules != AttemptRules::default() || self.dead_letters.is_some() {
                 let dead_letters = self.dead_letters.transpose()?;

@@ -19,6 +19,7 @@ use serde::{Deserialize, Serialize};
 use super::QueueHost;
 use crate::{
     CallError, JobId, Namespace, NodeId,
+    base::retry::Failure,
     inbox::{Ended, Inbox},
     lane::JobOutcome,
     node::{
@@ -299,14 +300,10 @@ fn held_jobs(inboxes: &[Arc<Inbox>], fence: u64) -> impl Iterator<Item = (LoanKe
 
 impl From<NackReason> for JobOutcome {
     fn from(why: NackReason) -> Self {
-        match why {
-            NackReason::Returned => Self::Returned,
-            NackReason::Undecodable => Self::Unreadable,
-            NackReason::Failed(reason) => Self::Failed { reason, retry_in: None },
-            NackReason::Refused(reason) => Self::Refused { reason },
-            NackReason::Later(reason, millis) => {
-                Self::Failed { reason, retry_in: Some(Duration::from_millis(millis)) }
-            }
+        match why.into_failure() {
+            None => Self::Returned,
+            Some(Failure::Unreadable) => Self::Unreadable,
+            Some(failure) => Self::Failed(failure),
         }
     }
 }

@@ -9,8 +9,8 @@ use tokio::{sync::watch, time::sleep};
 
 use super::*;
 use crate::{
-    Addr, Context, Ledger, Membership, MembershipError, MemoryNetwork, Node, NodeEntry,
-    NodeOptions, Receiver, StaticMembership, Version,
+    Addr, Context, Membership, MembershipError, MemoryNetwork, Node, NodeEntry, NodeOptions,
+    Receiver, StaticMembership, Version,
     inbox::{Batch, Body, LocalSender},
     node::tests::{node as start, takes_no_lock_twice},
     wire::NackReason,
@@ -211,7 +211,8 @@ impl LocalSender for Takes {
 
     fn stop(&self) {}
     fn returned(&self, _batches: Vec<Batch>) {}
-    fn settled(&self, _settled: Ledger) {}
+    fn taken(&self, _count: u64) {}
+    fn skipped(&self, _message: Body) {}
     fn job_settled(&self, _number: u64, _undone: Option<NackReason>, _value: Option<Body>) {}
 }
 

@@ -238,10 +238,18 @@ async fn however_many_messages_cannot_be_decoded_the_link_stands() {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
         while !matches!(receiver.try_recv(), Err(TryRecvError::Empty)) {}
-        timeout(Duration::from_secs(30), settled(&sender)).await.expect(name);
+
         let bad = if good == b'a' { count / 2 } else { count };
+        let mut other = two.b.receiver::<Vec<u8>>(name).await.unwrap();
+        let taking = async {
+            for _ in 0..bad {
+                assert_eq!(other.recv().await, Ok(Some(vec![0xff])));
+            }
+            settled(&sender).await;
+        };
+        timeout(Duration::from_secs(60), taking).await.expect(name);
         let ledger = sender.ledger();
-        assert_eq!((ledger.dropped.decode, ledger.taken), (bad, count - bad), "{name}");
+        assert_eq!((ledger.rerouted, ledger.taken), (bad, count), "{name}");
         two.pass(1).await;
     }
     assert_eq!(two.a.metrics().peers[&two.b.id()].cuts.values().sum::<u64>(), 0);

@@ -15,6 +15,7 @@ use super::{
 };
 use crate::{
     JobId, Namespace, Node, Worker,
+    base::retry::Failure,
     internal::{
         EncodedJob, FencedOutcome, FinalCalls, JobOutcome, JobState, QueueHost, QueueSender,
     },
@@ -154,7 +155,7 @@ async fn a_dropped_sender_leaves_workers_only_the_jobs_that_they_have_begun() {
         gets_nothing(&mut worker).await;
         assert_eq!(ask(&new, at, 2).await, [(1, DONE), (2, JobState::InHand), (3, RETURNED)]);
         second.fail("no paper");
-        let failed = JobOutcome::Failed { reason: "no paper".into(), retry_in: None };
+        let failed = JobOutcome::Failed(Failure::Failed("no paper".into(), None));
         assert_eq!(
             ask(&new, at, 2).await,
             [(1, DONE), (2, JobState::Over(failed.clone())), (3, RETURNED)]

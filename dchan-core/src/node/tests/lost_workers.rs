@@ -264,11 +264,7 @@ async fn a_shutdown_waits_for_the_letter_of_a_job_that_fails_meanwhile() {
     sleep(Duration::from_secs(1)).await;
     job.refuse("no");
     assert_eq!(soon("a letter", taking).await.unwrap().unwrap().unwrap().message, 7);
-    let stopped = stopping.await.unwrap();
-    assert!(
-        matches!(stopped, Err(ShutdownError::Astray { unknown: 0, dropped: 1 })),
-        "{stopped:?}"
-    );
+    stopping.await.unwrap().expect("the letter has reported the job");
 }
 
 #[tokio::test(start_paused = true)]

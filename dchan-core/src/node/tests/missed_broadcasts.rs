@@ -13,10 +13,17 @@ use super::{jobs::soon, *};
 fn counting(mut receiver: Receiver<u64>, mut rng: Rng, slow: bool) -> JoinHandle<(u64, u64)> {
     tokio::spawn(async move {
         let (mut last, mut all_missed) = (None, 0);
+        let is_plain = !receiver.id().says_may_miss();
+        let mut is_after_gap = false;
         while let Ok(next) = timeout(Duration::from_secs(120), receiver.recv_delivery()).await {
+            if next == Err(RecvError::Gap) {
+                is_after_gap = true;
+                continue;
+            }
             let Some(crate::Delivery { value, missed, .. }) = next.unwrap() else {
                 break;
             };
+            assert_eq!(std::mem::take(&mut is_after_gap), is_plain && missed > 0, "before {value}");
             if let Some(last) = last {
                 assert_eq!(value, last + missed + 1, "{missed} missed");
             }

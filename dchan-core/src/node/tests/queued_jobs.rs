@@ -13,6 +13,7 @@ use super::{
 };
 use crate::{
     CallError, Headers, JobId, Node,
+    base::retry::Failure,
     internal::{EncodedJob, JobOutcome, JobState, QueueHost},
 };
 
@@ -69,9 +70,9 @@ async fn one_that_fails_goes_back_with_the_reason() {
             all.extend(outcomes(&queue).await);
         }
         let failed =
-            |reason: &str, retry_in| JobOutcome::Failed { reason: reason.into(), retry_in };
+            |reason: &str, retry_in| JobOutcome::Failed(Failure::Failed(reason.into(), retry_in));
         let later = failed("its worker asked for a later attempt", Some(90 * SECOND));
-        let refused = JobOutcome::Refused { reason: "no such printer".into() };
+        let refused = JobOutcome::Failed(Failure::Refused("no such printer".into()));
         assert_eq!(all, [(1, failed("no paper", None)), (2, later), (3, refused)]);
         assert!(timeout(600 * SECOND, worker.recv()).await.is_err(), "nobody else tries again");
     }
@@ -173,7 +174,7 @@ async fn a_later_process_finds_out_what_has_become_of_them() {
     found.extend(find(&home, &second, &asked, 1).await.unwrap());
     let state = |id: &u128| found.iter().find(|(job, _)| job == id).map(|(_, state)| state);
     assert_eq!(state(&ids[0]), Some(&JobState::Over(JobOutcome::Done)));
-    let failed = JobOutcome::Failed { reason: "no paper".into(), retry_in: None };
+    let failed = JobOutcome::Failed(Failure::Failed("no paper".into(), None));
     assert_eq!(state(&ids[1]), Some(&JobState::Over(failed)));
     assert_eq!(state(&ids[2]), Some(&JobState::Over(JobOutcome::Done)));
     assert_eq!(state(&ids[3]), Some(&JobState::InHand));

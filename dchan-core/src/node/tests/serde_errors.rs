@@ -107,7 +107,7 @@ async fn a_message_that_its_type_refuses_is_logged_with_the_reason() {
         soon("room", sender.send(format!("expired{}", " ".repeat(len)))).await.unwrap();
         let refused = soon("a message", receiver.recv()).await;
         assert_eq!(refused, Err(RecvError::Undecodable { from: a.id() }));
-        assert_has_reason(log.only_line_with("dropped:"));
+        assert_has_reason(log.only_line_with("skipped:"));
     }
 }
 

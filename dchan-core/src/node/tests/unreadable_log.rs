@@ -112,7 +112,7 @@ async fn strangers_leave_five_lines_a_minute_for_each_channel_and_a_number() {
         soon("recv", worker.recv()).await.unwrap().unwrap().done();
         tokio::time::sleep(Duration::from_secs(90)).await;
         let texts = [
-            (numbers, "messages dropped: sender and receiver have different types"),
+            (numbers, "messages skipped: sender and receiver have different types"),
             (jobs, "a job does not fit the type of this worker"),
         ];
         for (channel, text) in texts {

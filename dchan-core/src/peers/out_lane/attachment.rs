@@ -122,8 +122,9 @@ impl Attachment {
         batch: &mut FrameBatch,
     ) {
         let StreamPart { stream, first, next, .. } = part;
-        let is_first_time = std::mem::replace(&mut self.told_next, next) == 0;
-        let numbers = [is_first_time.then_some(first), (next > first).then_some(next)];
+        let is_first_time = std::mem::replace(&mut self.told_next, next.number) == 0;
+        let numbers =
+            [is_first_time.then_some(first), (next.number > first.number).then_some(next)];
         for next in numbers.into_iter().flatten() {
             if let Some(frame) = notice_frame(lane, Notice::Missed { stream, next }) {
                 batch.push(frame);

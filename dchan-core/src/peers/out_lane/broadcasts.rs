@@ -8,7 +8,7 @@ use crate::{
     FrameBatch,
     budget::{Allowance, Budget, MemoryReservation},
     lane::{Copied, DEFAULT_CAPACITY},
-    wire::ReceiverKind,
+    wire::{NextBroadcast, ReceiverKind},
 };
 
 /// The state of a lane's broadcasts.
@@ -26,22 +26,21 @@ pub(super) struct LaneBroadcasts {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct StreamPart {
     pub(super) stream: u64,
-    /// The number of its first broadcast.
-    pub(super) first: u64,
-    /// The receiver is told that it has missed all before this number, since its last copy.
-    pub(super) next: u64,
+    pub(super) first: NextBroadcast,
+    /// The receiver is told that it has missed all before this one, since its last copy.
+    pub(super) next: NextBroadcast,
     /// The receiver has had an earlier lane.
     is_resumed: bool,
 }
 
 impl StreamPart {
-    /// The broadcasts of `stream` from the number `first` on.
-    pub(crate) fn new(stream: u64, first: u64) -> Self {
+    /// The broadcasts of `stream` from `first` on.
+    pub(crate) fn new(stream: u64, first: NextBroadcast) -> Self {
         Self { stream, first, next: first, is_resumed: false }
     }
 
-    /// The same part for a lane that replaces another, when the next broadcast has the number `next`.
-    pub(crate) fn resumed_at(self, next: u64) -> Self {
+    /// The same part for a lane that replaces another, when the next broadcast is `next`.
+    pub(crate) fn resumed_at(self, next: NextBroadcast) -> Self {
         Self { next, is_resumed: true, ..self }
     }
 }
@@ -63,12 +62,13 @@ impl OutLaneState {
         self.broadcasts.stream = Some(stream);
     }
 
-    /// Records that the broadcast `number` has begun before the lane was opened, so that a new receiver does not miss it.
-    pub(crate) fn begin_after(&mut self, number: u64) {
+    /// Records that the broadcast before `first` has begun before the lane was opened, so that a new receiver does not
+    /// miss it.
+    pub(crate) fn begin_at(&mut self, first: NextBroadcast) {
         if let Some(part) = &mut self.broadcasts.stream
             && !part.is_resumed
         {
-            *part = StreamPart::new(part.stream, number + 1);
+            *part = StreamPart::new(part.stream, first);
         }
     }
 
@@ -115,9 +115,9 @@ impl OutLaneState {
         self.broadcasts.copied.end_of_others(self.lane.accepted().messages)
     }
 
-    /// Has the receiver told that it has missed the broadcasts between its last one and the number `next`. Does nothing, and
+    /// Has the receiver told that it has missed the broadcasts between its last one and `next`. Does nothing, and
     /// returns `false`, while copies are unsettled, because the receiver must first have counted them.
-    pub(crate) fn tell_missed(&mut self, next: u64) -> bool {
+    pub(crate) fn tell_missed(&mut self, next: NextBroadcast) -> bool {
         let end_of_copies = self.broadcasts.copied.end().messages;
         let are_settled = self.lane.unsettled() == 0 || self.lane.settled() >= end_of_copies;
         if are_settled && let Some(part) = &mut self.broadcasts.stream {
@@ -128,7 +128,10 @@ impl OutLaneState {
 
     /// The stream, if the receiver gets broadcasts and has not been told all of it in this connection.
     pub(super) fn untold_stream(&self) -> Option<StreamPart> {
-        let part = self.broadcasts.stream.filter(|part| part.next > self.attachment.told_next)?;
+        let part = self
+            .broadcasts
+            .stream
+            .filter(|part| part.next.number > self.attachment.told_next)?;
         let gets_broadcasts = self.lane.kind().is_some_and(|kind| kind != ReceiverKind::Worker);
         (gets_broadcasts && self.lane.is_attached()).then_some(part)
     }

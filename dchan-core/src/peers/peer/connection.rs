@@ -435,6 +435,28 @@ impl Peer {
         }
     }
 
+    /// Waits until both nodes know how the lanes have ended that are stopped or closed. Returns early without a connection.
+    pub(crate) async fn wait_until_ends_are_confirmed(&self) {
+        let mut up = self.watch_up();
+        loop {
+            // Created before the state is read, so that the last notification is not missed.
+            let fewer_lanes = self.fewer_lanes.notified();
+
+            let outgoing = self.state.lock().outgoing.all();
+            let has_stopped = outgoing.iter().any(|lane| !lane.read(|out| out.lane.is_open()));
+            let has_closed = self.incoming.lock().tombstone_count() > 0;
+            if !self.is_up() || !(has_stopped || has_closed) {
+                return;
+            }
+
+            tokio::select! {
+                biased;
+                () = fewer_lanes => {}
+                _ = up.changed() => {}
+            }
+        }
+    }
+
     /// Until when a shutdown waits for a new connection: for `times.silence` after the last one ended, or from now on
     /// if there is one. `None` if that time is over, or if there was no connection yet.
     fn reconnect_deadline(&self) -> Option<Instant> {

@@ -12,7 +12,7 @@ use std::sync::{Arc, Weak};
 use super::{Peer, out_lanes::GivenUpLane};
 use crate::{
     Frame, LaneId, Namespace, ReceiverId,
-    lane::{Epoch, LaneFault, Outbound},
+    lane::{Epoch, LaneFault, Outbound, Returned},
     link::ProtocolError,
     peers::{LaneOwner, OutLane},
     wire::{Closed, Control, Credit, LaneFrame, ReceiverKind, Report, ReportAck, Resumed},
@@ -104,12 +104,37 @@ impl Peer {
 
     /// Handles `Resumed`, the answer to a lane's `Attach` in this connection (protocol rule 10).
     pub(super) fn on_resumed(&self, epoch: Epoch, resumed: &Resumed) -> Result<(), ProtocolError> {
-        self.update_out_lane(resumed.credit.lane, |lane| lane.on_resumed(epoch, resumed))
+        self.acknowledge(&resumed.credit, |lane| lane.on_resumed(epoch, resumed))
     }
 
     /// Applies the credit and the acknowledgements of a lane's receiver.
     pub(super) fn on_credit(&self, epoch: Epoch, credit: &Credit) -> Result<(), ProtocolError> {
-        self.update_out_lane(credit.lane, |lane| lane.on_credit(epoch, credit))
+        self.acknowledge(credit, |lane| lane.on_credit(epoch, credit))
+    }
+
+    /// Calls `apply`, which applies `credit` to its lane, and returns the messages that the receiver could not decode.
+    fn acknowledge(
+        &self,
+        credit: &Credit,
+        apply: impl Fn(&mut Outbound) -> Result<Vec<Returned>, LaneFault>,
+    ) -> Result<(), ProtocolError> {
+        if credit.skipped.is_empty() {
+            return self.update_out_lane(credit.lane, |outbound| apply(outbound).map(drop));
+        }
+        let Some(lane) = self.out_lane(credit.lane) else {
+            return Ok(());
+        };
+
+        // The router takes those messages out of the lane under its own lock, so that a flush never misses them.
+        let mut applied = Ok(());
+        let mut take = |outbound: &mut Outbound| {
+            apply(outbound).unwrap_or_else(|fault| {
+                applied = Err(fault);
+                Vec::new()
+            })
+        };
+        lane.take_back(&mut take, false);
+        self.update_out_lane(credit.lane, |_| applied)
     }
 
     /// Returns unused credit of a lane to the peer, which has asked for it. Keeps what senders have reserved and, if

@@ -19,6 +19,8 @@ pub(in crate::router) struct Unkeyed {
     queue: VecDeque<Waiting>,
     /// How many of the messages must not go to each receiver.
     excluded: BTreeMap<ReceiverId, u64>,
+    /// How many of the messages avoid a receiver.
+    avoiding: usize,
     /// Messages or receivers have changed since all messages were offered.
     has_changed: bool,
     /// The first time at which one of the offered messages stops avoiding a receiver.
@@ -71,8 +73,8 @@ impl Unkeyed {
         self.next_deadline
     }
 
-    /// Passes the messages to `offer`, which tries to put each into a lane, until one that may go anywhere finds no
-    /// credit. Removes and returns the messages that no receiver can decode.
+    /// Passes the messages to `offer`, which tries to put each into a lane, until one finds no credit and those
+    /// behind it would find none either. Removes and returns the messages that no receiver can decode.
     pub(super) fn offer(&mut self, mut offer: impl FnMut(Waiting) -> Offered) -> Vec<Waiting> {
         let mut skipped = Vec::new();
         let mut unreadable = Vec::new();
@@ -89,9 +91,11 @@ impl Unkeyed {
             match offer(waiting) {
                 Offered::Removed => {}
                 // The lanes that this message excludes may have credit for the messages behind it.
-                Offered::NoCredit(waiting) if waiting.is_restricted() => skipped.push(waiting),
+                Offered::NoCredit(waiting) if self.may_others_pass(&waiting) => {
+                    skipped.push(waiting)
+                }
                 Offered::NoCredit(waiting) => {
-                    // No lane has credit. The messages behind this one were not offered.
+                    // The messages behind this one were not offered.
                     self.has_changed = true;
                     skipped.push(waiting);
                     break;
@@ -107,6 +111,18 @@ impl Unkeyed {
             self.queue.push_front(waiting);
         }
         unreadable
+    }
+
+    /// Whether a message in the queue may find credit, although the message `refused` has found none.
+    fn may_others_pass(&self, refused: &Waiting) -> bool {
+        match &refused.message.meta.destination {
+            // A receiver fails to decode messages by the thousand. Offering all of them again whenever the next
+            // receiver has room for a few would take quadratic time. One that avoids a receiver needs its deadline.
+            Destination::Unreadable(failed) if refused.avoids.is_none() && self.avoiding == 0 => {
+                failed.iter().any(|receiver| self.may_go_to(*receiver))
+            }
+            _ => refused.is_restricted(),
+        }
     }
 
     /// Removes the oldest dead letters until the rest are below [`MAX_LETTERS`] and [`MAX_LETTER_BYTES`]. One more
@@ -160,6 +176,7 @@ impl Unkeyed {
 
     /// Adds a message that enters the queue to the counts in `excluded`.
     fn count_exclusions(&mut self, waiting: &Waiting) {
+        self.avoiding += usize::from(waiting.avoids.is_some());
         for receiver in waiting.excluded() {
             *self.excluded.entry(receiver).or_default() += 1;
         }
@@ -167,6 +184,7 @@ impl Unkeyed {
 
     /// Subtracts a message that leaves the queue from the counts in `excluded`.
     fn uncount_exclusions(&mut self, waiting: &Waiting) {
+        self.avoiding -= usize::from(waiting.avoids.is_some());
         for receiver in waiting.excluded() {
             if let Entry::Occupied(mut excluded) = self.excluded.entry(receiver) {
                 *excluded.get_mut() -= 1;

@@ -8,7 +8,7 @@ use std::sync::{Arc, Weak, atomic::Ordering};
 use super::{LocalLane, into_messages};
 use crate::{
     inbox::{Batch, Body, LocalSender},
-    lane::{Ledger, Outcome, Returned},
+    lane::{Outcome, Returned},
     router::Route,
     wire::NackReason,
 };
@@ -62,22 +62,28 @@ impl LocalSender for Handle {
     }
 
     /// Settles the receipts of these messages. Removes the lane if it was stopped and these were its last messages.
-    fn settled(&self, settled: Ledger) {
+    fn taken(&self, count: u64) {
         let Some(lane) = self.0.upgrade() else {
             return;
         };
-        let Some(receipts) = lane.tally().count_settled(settled) else {
+        let Some(receipts) = lane.tally().count_taken(count) else {
             return;
         };
-
-        // The inbox reports an undecodable message by itself, so all of these messages have the same outcome.
-        let outcome = if settled.taken > 0 {
-            Outcome::Taken
-        } else {
-            Outcome::Undecodable
-        };
         for receipt in &receipts {
-            receipt.settle(outcome);
+            receipt.settle(Outcome::Taken);
+        }
+
+        lane.forget_if_settled();
+        report_change(lane);
+    }
+
+    /// Offers the message to other receivers. Removes the lane if it was stopped and this was its last message.
+    fn skipped(&self, message: Body) {
+        let Some(lane) = self.0.upgrade() else {
+            return;
+        };
+        if let Some(router) = lane.router.upgrade() {
+            router.take_back_local(&lane, || lane.take_back_skipped(message));
         }
 
         lane.forget_if_settled();
@@ -101,7 +107,7 @@ impl LocalSender for Handle {
             (Some(_), None) => lane.finish_job(number, Outcome::Failed),
             (Some(why), Some(value)) => {
                 if let Some(router) = lane.router.upgrade() {
-                    router.take_back_job(&lane, number, why, value);
+                    router.take_back_local(&lane, || lane.take_back_job(number, why, value));
                 }
             }
         }

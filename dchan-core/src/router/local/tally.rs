@@ -120,12 +120,29 @@ impl Tally {
         })
     }
 
-    /// Counts messages that a receiver has settled. Returns their receipts that have no outcome yet, for the caller to
+    /// Counts messages that a receiver has taken. Returns their receipts that have no outcome yet, for the caller to
     /// settle. `None` if the messages were given up before: the node has stopped, and their receiver still had them.
-    pub(super) fn count_settled(&mut self, settled: Ledger) -> Option<Vec<Arc<ReceiptCell>>> {
-        let count = settled.taken + settled.dropped.total();
-        self.ledger.in_flight = self.ledger.in_flight.checked_sub(count)?;
-        self.ledger += settled;
+    pub(super) fn count_taken(&mut self, count: u64) -> Option<Vec<Arc<ReceiptCell>>> {
+        if self.ledger.in_flight < count {
+            return None;
+        }
+        self.ledger.taken += count;
+        Some(self.remove_oldest(count))
+    }
+
+    /// Removes the oldest message in flight, which its receiver could not decode, and gives it its key back.
+    pub(super) fn remove_skipped(&mut self, message: &mut Message) {
+        message.meta.key = self.keys.take(self.settled).or(message.meta.key);
+        self.ledger.rerouted += u64::from(!message.flags.is_copy());
+
+        // The message takes its receipt with it.
+        self.remove_oldest(1);
+    }
+
+    /// Removes messages from those in flight. Returns their receipts that have no outcome yet.
+    #[inline]
+    fn remove_oldest(&mut self, count: u64) -> Vec<Arc<ReceiptCell>> {
+        self.ledger.in_flight -= count;
         self.settled += count;
         self.keys.forget(0..self.settled);
 
@@ -138,6 +155,6 @@ impl Tally {
                 receipts.push(receipt);
             }
         }
-        Some(receipts)
+        receipts
     }
 }

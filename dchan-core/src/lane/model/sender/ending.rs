@@ -2,12 +2,15 @@
 
 use super::{
     super::{
-        super::{Content, LaneFault, Message, Returned},
+        super::{Content, LaneFault, Message, Outbound, Outcome, Returned},
         Mutation, Rules, World,
     },
     Stray, read,
 };
-use crate::wire::{Flags, LaneFrame, Skipped};
+use crate::{
+    base::retry::Failure,
+    wire::{Flags, LaneFrame, Skipped},
+};
 
 impl World {
     pub(in crate::lane::model) fn stop(&mut self, s: usize, lane: u64) {
@@ -32,6 +35,39 @@ impl World {
         (state.stub, state.stub_said) = (true, epoch);
     }
 
+    /// Applies an acknowledgement to a lane, unless that is gone.
+    pub(super) fn acknowledge(
+        &mut self,
+        s: usize,
+        lane: u64,
+        apply: impl FnOnce(&mut Outbound) -> Result<Vec<Returned>, LaneFault>,
+    ) -> Result<(), LaneFault> {
+        let Some(state) = self.senders[s].lanes.get_mut(&lane) else {
+            return Ok(());
+        };
+        let returned = apply(&mut state.out)?;
+        if !self.drop_unreadable(s, lane, returned).is_empty() {
+            self.fail("an acknowledgement has returned a message that was not skipped");
+        }
+        Ok(())
+    }
+
+    /// Gives up the messages that a receiver could not decode, because no other one can. Returns the others.
+    fn drop_unreadable(
+        &mut self,
+        s: usize,
+        lane: u64,
+        mut returned: Vec<Returned>,
+    ) -> Vec<Returned> {
+        let sender = &mut self.senders[s];
+        for skipped in returned.extract_if(.., |it| it.failure == Some(Failure::Unreadable)) {
+            sender.lanes.get_mut(&lane).unwrap().unreadable += 1;
+            sender.done.dropped.decode += 1;
+            skipped.message.meta.settle(Outcome::Undecodable);
+        }
+        returned
+    }
+
     pub(super) fn lane_closed(
         &mut self,
         s: usize,
@@ -42,7 +78,8 @@ impl World {
     ) -> Result<(), LaneFault> {
         if let Some(state) = self.senders[s].lanes.get_mut(&lane) {
             if !state.stub {
-                let requeued = state.out.on_closed(settled, skipped)?;
+                let returned = state.out.on_closed(settled, skipped)?;
+                let requeued = self.drop_unreadable(s, lane, returned);
                 self.requeue(s, lane, requeued, None);
             }
             self.forget(s, lane);
@@ -72,7 +109,7 @@ impl World {
         if state.stub {
             return;
         }
-        let open = state.sent.saturating_sub(before.taken + before.dropped.decode);
+        let open = state.sent.saturating_sub(before.taken + state.unreadable);
         let mut requeued = state.out.abort();
         let mut more = 0;
         if rules.mutation == Mutation::SequenceAtAccept {
