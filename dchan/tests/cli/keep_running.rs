@@ -286,7 +286,7 @@ fn a_last_attempt_is_not_repeated_when_its_command_is_ended_for_another_job() {
     let _worker = worker(&cluster, &["--at-once", "2"], script);
     until("it begins", || output(&cluster) == "begun\n");
     // The worker has been told that this attempt is not the last.
-    ok(&cluster, "push q --attempts 1", "");
+    ok(&cluster, "jobs q --attempts 1", "");
     ok(&cluster, &format!("jobs q --cancel {ID}"), "");
     let failed = || json(&cluster, "jobs q --state failed --json").to_string();
     until("the other job has failed", || failed().contains("because of another job"));
@@ -323,11 +323,13 @@ fn a_server_answers_with_json() {
     let cluster = Cluster::start();
     let script = r#"while next; do case $job in
         0) say fail ',"reason":"zero"';;
+        1) say done ',"answer":25000000000000000001';;
         *) say done ",\"answer\":{\"got\":$job}";;
     esac; done"#;
     let server = serve_script_once(&cluster, &format!("{PRELUDE}{script}"));
     call(&cluster, &["--json"], b"[1]").answers(b"{\"got\":[1]}\n");
     assert!(call(&cluster, &["--json"], b"0").fails(5).contains("zero"));
+    assert!(call(&cluster, &["--json"], b"1").fails(5).contains("an integer of 20 digits"));
     call(&cluster, &["--json"], b"\"a\"").answers(b"{\"got\":\"a\"}\n");
     assert_eq!(starts(&server), 1);
 }

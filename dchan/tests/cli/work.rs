@@ -11,7 +11,10 @@ use std::{
 use dchan_test_support::not_tested;
 use tokio::time::Instant;
 
-use crate::cli::process::{Cluster, Process, free_addresses, until};
+use crate::cli::{
+    process::{Cluster, Process, free_addresses, until},
+    replicated,
+};
 
 /// Starts a worker, which leads a group of processes as it would in a shell.
 pub(crate) fn work(cluster: &Cluster, options: &[&str], command: &[&str]) -> Process {
@@ -80,22 +83,6 @@ fn a_command_reads_as_much_of_a_job_as_it_likes() {
     work.ends_with(0);
     assert!(!work.stderr().contains("cannot be given"), "{}", work.stderr());
     assert_eq!(written(work).trim(), BYTES.to_string());
-}
-
-#[test]
-fn output_that_looks_like_an_answer_is_passed_on_with_a_warning() {
-    const ANSWER: &str = r#"{"outcome": "fail", "reason": "secret"}"#;
-    const OTHER: &str = r#"{"outcome": "approved"}"#;
-    let cluster = Cluster::start();
-    let mut work = work(&cluster, &[], &["cat"]);
-    send(&cluster, &[], &format!("{ANSWER}\n{ANSWER}\n{OTHER}\n")).ends_with(0);
-    work.signal("-TERM");
-    work.ends_with(0);
-
-    let said = work.stderr();
-    assert_eq!(said.matches("looks like an answer for --keep-running").count(), 2, "{said}");
-    assert!(!said.contains("secret"), "{said}");
-    assert_eq!(written(work), [ANSWER, ANSWER, OTHER].concat());
 }
 
 #[test]
@@ -203,6 +190,23 @@ fn a_second_signal_ends_commands() {
     work.signal("-TERM");
     work.ends_with(130);
     assert_eq!(written(work), "");
+}
+
+#[test]
+fn a_job_that_a_second_signal_cuts_off_keeps_its_attempt() {
+    let (cluster, _node) = replicated::one();
+    replicated::ok(&cluster, "push q", "1\n");
+    let mut work = replicated::work(&cluster, &["q", "--", "sh", "-c", LONG], Stdio::piped());
+    assert_eq!(first_line(&mut work), "begun\n");
+
+    work.signal("-TERM");
+    until("it stops", || work.stderr().contains("stopping"));
+    work.signal("-TERM");
+    work.ends_with(130);
+
+    let args = ["q", "--", "sh", "-c", "echo attempt $DCHAN_ATTEMPT"];
+    let mut next = replicated::work(&cluster, &args, Stdio::piped());
+    assert_eq!(first_line(&mut next), "attempt 1\n");
 }
 
 #[test]

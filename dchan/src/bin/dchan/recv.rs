@@ -14,7 +14,7 @@ use std::{
 
 use anyhow::{Context, anyhow};
 use dchan::{Node, OpenError, Receiver, RecvError, core::DeadLetter};
-use dchan_report::internal::{Style, Text};
+use dchan_report::internal::Text;
 use tokio::time::{interval, sleep};
 use tracing::{error, info, warn};
 
@@ -47,12 +47,6 @@ pub(crate) async fn run(mut args: RecvArgs, stop: Stop) -> Result<Exit, Failure>
     // A relay passes large broadcasts on to other receiving nodes, to spare their sender the copies.
     args.node.broadcasts.relay = !args.no_relay;
     check_files(&args.files)?;
-
-    // A style says how this process turns messages into `Text`. With `OnlyTexts`, a typed value is an error instead of
-    // JSON. Only the first style that is set has an effect, so this comes before `apply` sets that of `--text-forms`.
-    if !args.json && !args.dead_letters {
-        Text::set_style(Style::OnlyTexts);
-    }
     args.forms.apply();
 
     let node = start_with_http(&args.node, &args.http, &stop).await?;
@@ -283,8 +277,13 @@ async fn write_messages<T: Printable>(
                 missed.add(messages.missed());
             }
             Err(RecvError::Gap) => {
-                let causes =
-                    "the output was too slow, this node was unreachable, or a publisher was lost";
+                // The other receivers have asked for a stream that may have gaps.
+                let causes = if args.pattern.is_none() && !args.may_miss && !args.is_tap {
+                    exit = Exit::Incomplete;
+                    "this node was frozen or unreachable"
+                } else {
+                    "the output was too slow, this node was unreachable, or a publisher was lost"
+                };
                 warn_limited(
                     "gap",
                     format_args!("a gap, in which messages may be missing: {causes}"),

@@ -61,7 +61,7 @@ async fn serve(
     resident: Option<Resident>,
     stop: &Stop,
 ) -> Result<Exit, Failure> {
-    let (start_failed, mut start_failure) = mpsc::channel(1);
+    let (command_failed, mut command_failure) = mpsc::channel(1);
     let service = Arc::new(CommandService {
         name: args.service.clone(),
         runner,
@@ -69,7 +69,7 @@ async fn serve(
         turns: Turns::default(),
         slots: Semaphore::new(args.at_once as usize),
         running: TaskTracker::new(),
-        start_failed,
+        command_failed,
     });
 
     let resident = service.resident.as_ref();
@@ -86,7 +86,7 @@ async fn serve(
         () = stop.requested() => Ok(Exit::Done),
         failure = wait_until_broken(node) => Err(failure),
         // `service` holds the sender, so this channel never closes.
-        Some(failure) = start_failure.recv() => Err(failure),
+        Some(failure) = command_failure.recv() => Err(failure),
         failure = follow_command(node, args, &service, &mut server) => Err(failure),
     };
 
@@ -165,8 +165,8 @@ struct CommandService {
     slots: Semaphore,
     /// A task for each call, which lasts until the command of that call has ended.
     running: TaskTracker,
-    /// Tells [`serve`] to stop if the command cannot be started, because no other call could be answered either.
-    start_failed: mpsc::Sender<Failure>,
+    /// Tells [`serve`] to stop if the command can answer no call, for example because it cannot be started.
+    command_failed: mpsc::Sender<Failure>,
 }
 
 impl CommandService {
@@ -222,7 +222,8 @@ impl CommandService {
 
         let answer = match outcome {
             // The answer of a resident command is sent as JSON, and the stdout of any other as bytes.
-            Outcome::Done(answer) => Payload::read(answer, self.resident.is_some(), None),
+            Outcome::Done(answer) => Payload::read(answer, self.resident.is_some(), None)
+                .map_err(|why| format!("the answer {why}")),
             Outcome::Snoozed(_) => {
                 Err("the command has answered `snooze`, which only jobs can do".into())
             }
@@ -242,19 +243,25 @@ impl CommandService {
                 );
                 Err(format!("the request is refused: {reason}"))
             }
+            Outcome::NeedsKeepRunning => Err(self.stop_with(self.runner.keep_running_failure())),
             // The caller has left while the command waited for the resources to start. The server can go on.
             Outcome::NotStarted(_) if reply.is_closed() => return,
             Outcome::NotStarted(error) => {
                 let failure = self.runner.command().start_failure(&error);
-                let reason = format!("{}; the request has not run", failure.error);
-                // If the channel is full, the failure of another call stops the server.
-                let _told = self.start_failed.try_send(failure);
-                Err(reason)
+                Err(format!("{}; the request has not run", self.stop_with(failure)))
             }
         };
 
         // The caller may have left.
         let _gone = reply.send(answer);
+    }
+
+    /// Stops the server with this failure, and returns its text for the caller.
+    fn stop_with(&self, failure: Failure) -> String {
+        let reason = failure.error.to_string();
+        // If the channel is full, the failure of another call stops the server.
+        let _told = self.command_failed.try_send(failure);
+        reason
     }
 }
 

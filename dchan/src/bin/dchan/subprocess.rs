@@ -6,9 +6,12 @@
 mod answer_check;
 mod command;
 mod environment;
+mod interpreters;
 mod output;
+mod placeholder;
 mod process_group;
 mod process_state;
+mod pseudo_terminal;
 mod runner;
 mod scripts;
 mod shortage;

@@ -34,12 +34,12 @@ use crate::{
     progress::{Counts, Progress},
     resident::{Origin, Resident},
     stop::Stop,
-    subprocess::{JobCommand, JobRunner, Outcome, Watchdog},
+    subprocess::{JobCommand, JobRunner, Outcome, Watchdog, watchdog::SETTLE_TIMEOUT},
     wait_report::{REPORT_AFTER, report_while_waiting},
 };
 
-/// A job whose command could not be started, and why.
-type UnstartedJob = (Job<Text>, io::Error);
+/// A job that shows that the command can do no job, and the failure with which `dchan work` then ends.
+type UndoableJob = (Job<Text>, Failure);
 
 /// Runs `dchan work`.
 pub(crate) async fn run(args: WorkArgs, stop: Stop) -> Result<Exit, Failure> {
@@ -77,10 +77,15 @@ pub(crate) async fn run(args: WorkArgs, stop: Stop) -> Result<Exit, Failure> {
         };
         work.run(&stop).await
     };
+    let _delay = stop.delay_exit();
     let done = runner.watchdog().end_commands_after(&stop, working).await;
 
-    shut_down(node).await;
-    done
+    // After a second signal, the shutdown has a moment to report the jobs that were cut off, so that they keep their attempts.
+    let hurried = stop.requested_at_once().then(|()| sleep(SETTLE_TIMEOUT));
+    tokio::select! {
+        () = shut_down(node) => done,
+        () = hurried => Ok(Exit::Interrupted),
+    }
 }
 
 /// Opens the worker, once its command is up. If that takes long, logs what it waits for.
@@ -109,8 +114,8 @@ struct WorkLoop<'a> {
     runner: Arc<JobRunner>,
     /// The command, if it keeps running.
     resident: Option<Resident>,
-    /// A task for each job. A task settles its job, or returns it if the command could not be started.
-    running: JoinSet<Option<UnstartedJob>>,
+    /// A task for each job. A task settles its job, or returns it if the command can do no job.
+    running: JoinSet<Option<UndoableJob>>,
     progress: Progress,
     /// Cancelled when the worker is closed. A job that still waits for the resources to start its command then gives up.
     closed: CancellationToken,
@@ -120,8 +125,8 @@ impl WorkLoop<'_> {
     /// Takes jobs until `dchan work` is to stop or cannot go on. Then waits for the end of those that are running,
     /// unless the node is broken.
     async fn run(mut self, stop: &Stop) -> Result<Exit, Failure> {
-        let mut unstarted = None;
-        let done = self.take_jobs(stop, &mut unstarted).await;
+        let mut undoable = None;
+        let done = self.take_jobs(stop, &mut undoable).await;
 
         // The worker is closed first, so that jobs that are handed back do not return to it.
         self.worker.close();
@@ -129,7 +134,7 @@ impl WorkLoop<'_> {
         if let Some(resident) = &self.resident {
             resident.close();
         }
-        if let Some((job, _)) = unstarted {
+        if let Some(job) = undoable {
             job.hand_back();
         }
 
@@ -144,7 +149,7 @@ impl WorkLoop<'_> {
         let jobs_left = Cell::new(self.running.len());
         let finishing = async {
             while let Some(ended) = self.running.join_next().await {
-                if let Some((job, _)) = unstarted_job(ended) {
+                if let Some((job, _)) = undoable_job(ended) {
                     job.hand_back();
                 }
                 jobs_left.set(self.running.len());
@@ -165,13 +170,13 @@ impl WorkLoop<'_> {
         }
     }
 
-    /// Starts each job that arrives, until `dchan work` is to stop or cannot go on. If the command of a job cannot be
-    /// started, puts the job into `unstarted` and returns the failure. The worker is closed while a resident command is
+    /// Starts each job that arrives, until `dchan work` is to stop or cannot go on. If a job shows that the command can
+    /// do none, puts the job into `undoable` and returns the failure. The worker is closed while a resident command is
     /// not up.
     async fn take_jobs(
         &mut self,
         stop: &Stop,
-        unstarted: &mut Option<UnstartedJob>,
+        undoable: &mut Option<Job<Text>>,
     ) -> Result<Exit, Failure> {
         let mut broken = pin!(wait_until_broken(self.node));
         let mut stdout_gone = pin!(stdout_closed());
@@ -197,11 +202,11 @@ impl WorkLoop<'_> {
                     continue;
                 }
                 Some(ended) = self.running.join_next() => {
-                    *unstarted = unstarted_job(ended);
-                    match unstarted {
-                        Some((_, error)) => return Err(self.runner.command().start_failure(error)),
-                        None => continue,
-                    }
+                    let Some((job, failure)) = undoable_job(ended) else {
+                        continue;
+                    };
+                    *undoable = Some(job);
+                    return Err(failure);
                 }
                 received = self.worker.recv() => received,
                 () = &mut idle_report, if may_report_idle => {
@@ -213,7 +218,7 @@ impl WorkLoop<'_> {
 
             may_report_idle = false;
             match received {
-                Ok(Some(job)) => self.spawn_job(job).await,
+                Ok(Some(job)) => self.spawn_job(job, stop.clone()).await,
                 // The worker is closed.
                 Ok(None) => return Ok(exit),
                 // The worker outlives some errors, such as a job that cannot be decoded. They change only the exit code.
@@ -223,7 +228,7 @@ impl WorkLoop<'_> {
     }
 
     /// Runs a job in a task of its own.
-    async fn spawn_job(&mut self, job: Job<Text>) {
+    async fn spawn_job(&mut self, job: Job<Text>, stop: Stop) {
         let runner = self.runner.clone();
         let channel = self.args.namespace.clone();
         let counts = self.progress.counts();
@@ -256,18 +261,26 @@ impl WorkLoop<'_> {
                 }
             };
 
-            settle(job, outcome, &channel, &counts)
+            // The second signal has ended the command, which is not the job's fault.
+            let is_cut_off = stop.requested_at_once().now_or_never().is_some();
+            if is_cut_off && matches!(outcome, Outcome::Failed(_) | Outcome::Interrupted(_)) {
+                Job::abort_for_shutdown(job);
+                return None;
+            }
+
+            settle(job, outcome, &runner, &channel, &counts)
         });
     }
 }
 
-/// Settles a job by the outcome of its command. Returns the job if the command could not be started.
+/// Settles a job by the outcome of its command. Returns the job if the command can do none.
 fn settle(
     job: Job<Text>,
     outcome: Outcome,
+    runner: &JobRunner,
     channel: &Namespace,
     counts: &Counts,
-) -> Option<UnstartedJob> {
+) -> Option<UndoableJob> {
     // The log names a job by its id, because its content may be personal data.
     let id = job.id();
     let number = job.attempt();
@@ -304,16 +317,17 @@ fn settle(
         Outcome::Interrupted(_) => Job::interrupt(job),
         // No process of the resident command has read this job.
         Outcome::Unread => job.hand_back(),
-        Outcome::NotStarted(error) => return Some((job, error)),
+        Outcome::NotStarted(error) => return Some((job, runner.command().start_failure(&error))),
+        Outcome::NeedsKeepRunning => return Some((job, runner.keep_running_failure())),
     }
 
     None
 }
 
-/// Returns the job of a task that could not start its command.
-fn unstarted_job(ended: Result<Option<UnstartedJob>, JoinError>) -> Option<UnstartedJob> {
+/// Returns the job of a task whose command can do none.
+fn undoable_job(ended: Result<Option<UndoableJob>, JoinError>) -> Option<UndoableJob> {
     match ended {
-        Ok(unstarted) => unstarted,
+        Ok(undoable) => undoable,
         Err(error) => {
             // The task has dropped its job, which counts as a failed attempt.
             error!(target: TARGET, "an attempt was cut off: {error}");

@@ -3,12 +3,12 @@
 //! An *answer* is a JSON object with the `id` of a task (a job or a call) and its `outcome`, such as
 //! `{"id": "…", "outcome": "done"}`. For a call, it also has the reply, under the key `answer`.
 
-use std::time::Duration;
+use std::{collections::HashMap, time::Duration};
 
 use bytes::Bytes;
 use dchan::{Headers, JobId};
 use dchan_report::internal::{BOM, JsonText};
-use serde_json::Value;
+use serde_json::{Value, value::RawValue};
 
 use crate::{escape::Excerpt, subprocess::Outcome};
 
@@ -82,7 +82,7 @@ pub(super) fn parse(line: &[u8]) -> OutputLine {
     };
 
     match (value.get("id"), value.get("outcome")) {
-        (Some(id), Some(_)) => OutputLine::Answer(parse_id(id), parse_outcome(&value)),
+        (Some(id), Some(_)) => OutputLine::Answer(parse_id(id), parse_outcome(&value, json)),
         (None, Some(_)) => OutputLine::Garbled("it has no `id`".into()),
         // The word is somewhere within the value, as in a job that the command has printed.
         (_, None) => OutputLine::Output,
@@ -95,11 +95,11 @@ pub(super) fn parse(line: &[u8]) -> OutputLine {
 /// `needs_answer`, a `done` counts only if its `answer` can be read.
 pub(super) fn extract_answers(line: &[u8], needs_answer: bool) -> Vec<(JobId, StatedOutcome)> {
     let mut answers = Vec::new();
-    for object in embedded_objects(line) {
+    for (object, json) in embedded_objects(line) {
         if let Some(id) = parse_id(&object["id"])
             && object.get("outcome").is_some()
         {
-            answers.push((id, parse_outcome(&object)));
+            answers.push((id, parse_outcome(&object, json)));
         }
     }
 
@@ -133,8 +133,8 @@ fn guess_answer(line: &[u8], needs_answer: bool) -> Option<(JobId, StatedOutcome
     Some((id, outcome))
 }
 
-/// Returns the JSON objects that stand between other text.
-fn embedded_objects(line: &[u8]) -> Vec<Value> {
+/// Returns the JSON objects that stand between other text, each with its own text.
+fn embedded_objects(line: &[u8]) -> Vec<(Value, &[u8])> {
     let mut objects = Vec::new();
     let mut rest = line;
     let mut false_starts = 0;
@@ -144,8 +144,9 @@ fn embedded_objects(line: &[u8]) -> Vec<Value> {
     {
         let mut values = serde_json::Deserializer::from_slice(&rest[start..]).into_iter();
         if let Some(Ok(object)) = values.next() {
-            objects.push(object);
-            rest = &rest[start + values.byte_offset()..];
+            let end = start + values.byte_offset();
+            objects.push((object, &rest[start..end]));
+            rest = &rest[end..];
         } else {
             false_starts += 1;
             rest = &rest[start + 1..];
@@ -178,9 +179,12 @@ fn parse_id(id: &Value) -> Option<JobId> {
     id.as_str()?.parse().ok()
 }
 
-fn parse_outcome(answer: &Value) -> StatedOutcome {
+fn parse_outcome(answer: &Value, json: &[u8]) -> StatedOutcome {
     match answer["outcome"].as_str() {
-        Some("done") => Ok(Outcome::Done(answer["answer"].to_string().into())),
+        Some("done") if answer["answer"].is_null() => Ok(Outcome::Done("null".into())),
+        Some("done") => {
+            reply_as_written(json).map(Outcome::Done).ok_or("its `answer` cannot be read")
+        }
         Some("fail") => Ok(Outcome::Failed(reason_of(answer))),
         Some("refuse") => Ok(Outcome::Refused(reason_of(answer))),
         Some("snooze") => match answer["seconds"].as_f64().map(Duration::try_from_secs_f64) {
@@ -189,6 +193,12 @@ fn parse_outcome(answer: &Value) -> StatedOutcome {
         },
         _ => Err("expected the outcome `done`, `fail`, `refuse` or `snooze`"),
     }
+}
+
+/// Returns the text of the field `answer`. As a [`Value`], a long integer in it would be rounded before it can be refused.
+fn reply_as_written(json: &[u8]) -> Option<Bytes> {
+    let fields: HashMap<String, &RawValue> = serde_json::from_slice(json).ok()?;
+    Some(Bytes::copy_from_slice(fields.get("answer")?.get().as_bytes()))
 }
 
 fn reason_of(answer: &Value) -> String {

@@ -1,26 +1,22 @@
 //! Notices a command that was written for `--keep-running`, and is run without it.
 //!
-//! Such a command writes an *answer* such as `{"id": …, "outcome": "fail"}`, and exits with status 0, which completes the
-//! job. To see that, this process passes on the stdout of one command at a time, until one has succeeded without an answer.
-//! All other commands inherit stdout.
+//! Such a command writes an *answer* such as `{"id": …, "outcome": "fail"}`, and exits with status 0, which would complete
+//! the job. To see that, this process passes on the stdout of its commands, until one has succeeded without an answer.
+//! Later commands inherit stdout.
 
 use std::{
     io::{self, IsTerminal, Write},
-    os::fd::OwnedFd,
-    process::ChildStdout,
+    process::Stdio,
+    sync::atomic::{AtomicBool, Ordering::Relaxed},
 };
 
-use bytes::{Bytes, BytesMut};
-use serde_json::Value;
-use tokio::{
-    io::AsyncReadExt,
-    net::unix::pipe,
-    sync::{Semaphore, SemaphorePermit, oneshot},
-    task::spawn_blocking,
-};
+use bytes::Bytes;
+use rustix::io::Errno;
+use serde_json::{Map, Value};
+use tokio::{net::unix::pipe, sync::oneshot, task::spawn_blocking};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use super::command::JobCommand;
+use super::{command::JobCommand, pseudo_terminal};
 use crate::{
     lines::{Line, LineSplitter},
     log::warn_limited,
@@ -34,23 +30,32 @@ const READ_SIZE: usize = 64 << 10;
 const MAX_ANSWER_LEN: u64 = 64 << 10;
 /// A pipe of Linux never mixes a write of up to so many bytes with those of other processes.
 const ATOMIC_WRITE: usize = 4096;
+/// The most bytes that a command can leave in its stdout when it ends.
+const PIPE_CAPACITY: usize = 1 << 20;
+/// The fields that an answer can have besides its id.
+const ANSWER_FIELDS: [&str; 4] = ["outcome", "reason", "seconds", "answer"];
 
-/// Chooses the commands whose stdout is checked.
+/// Whether the stdout of commands is still checked.
 #[derive(Debug)]
 pub(super) struct AnswerCheck {
-    turn: Semaphore,
+    is_on: AtomicBool,
 }
 
 impl AnswerCheck {
     pub(super) fn new(command: &JobCommand) -> Self {
-        // `--keep-running` allows no placeholder. A command must be able to detect a terminal, where the user sees answers.
-        let is_wanted = !command.has_placeholder() && !io::stdout().is_terminal();
-        Self { turn: Semaphore::new(usize::from(is_wanted)) }
+        // `--keep-running` allows no placeholder.
+        Self { is_on: AtomicBool::new(!command.has_placeholder()) }
     }
 
-    /// Returns a permit if the next command is to be checked. Forgetting the permit ends all checks.
-    pub(super) fn take_turn(&self) -> Option<SemaphorePermit<'_>> {
-        self.turn.try_acquire().ok()
+    pub(super) fn is_on(&self) -> bool {
+        self.is_on.load(Relaxed)
+    }
+
+    /// Notes that a command has done this job without an answer. A blank job shows nothing, as it has no line to answer.
+    pub(super) fn note_success(&self, job: &[u8]) {
+        if !job.trim_ascii().is_empty() {
+            self.is_on.store(false, Relaxed);
+        }
     }
 }
 
@@ -63,11 +68,22 @@ pub(super) struct CheckedStdout {
 }
 
 impl CheckedStdout {
-    pub(super) fn start(stdout: ChildStdout) -> Self {
+    /// Also returns the stdout for the command. It is a terminal if that of this process is one.
+    pub(super) fn start() -> io::Result<(Self, Stdio)> {
+        let (ours, theirs) = if io::stdout().is_terminal() {
+            pseudo_terminal::open_like_stdout()?
+        } else {
+            let (reader, writer) = io::pipe()?;
+            (reader.into(), writer.into())
+        };
+        rustix::io::ioctl_fionbio(&ours, true)?;
+        // tokio waits for a terminal as it does for a pipe.
+        let output = pipe::Receiver::from_owned_fd_unchecked(ours)?;
+
         let ended = CancellationToken::new();
         let (verdict, has_answer) = oneshot::channel();
-        tokio::spawn(forward(stdout, ended.clone(), verdict));
-        Self { has_answer, running: ended.drop_guard() }
+        tokio::spawn(forward(output, ended.clone(), verdict));
+        Ok((Self { has_answer, running: ended.drop_guard() }, theirs.into()))
     }
 
     /// Waits until all that the command has written is passed on, and returns whether it had an answer. To be called when
@@ -80,32 +96,22 @@ impl CheckedStdout {
 
 /// Copies stdout to its end. Sends the verdict once the output of the command itself is copied.
 async fn forward(
-    stdout: ChildStdout,
+    output: pipe::Receiver,
     ended: CancellationToken,
     verdict: oneshot::Sender<io::Result<bool>>,
 ) {
-    let checking = async {
-        let mut pipe = pipe::Receiver::from_owned_fd(OwnedFd::from(stdout))?;
-        let has_answer = copy_and_check(&mut pipe, &ended).await?;
-        Ok((pipe, has_answer))
-    };
+    let has_answer = copy_and_check(&output, &ended).await;
+    let has_failed = has_answer.is_err();
 
     // Sending fails only if the job does not wait any more.
-    match checking.await {
-        Ok((pipe, has_answer)) => {
-            let _gone = verdict.send(Ok(has_answer));
-            if let Err(error) = copy_rest(pipe).await {
-                warn_limited("lost output", format_args!("cannot write to stdout: {error}"));
-            }
-        }
-        Err(error) => {
-            let _gone = verdict.send(Err(error));
-        }
+    let _gone = verdict.send(has_answer);
+    if !has_failed && let Err(error) = copy_rest(&output).await {
+        warn_limited("lost output", format_args!("cannot write to stdout: {error}"));
     }
 }
 
 /// Copies all that the command writes before it has `ended`, and returns whether that has an answer.
-async fn copy_and_check(pipe: &mut pipe::Receiver, ended: &CancellationToken) -> io::Result<bool> {
+async fn copy_and_check(output: &pipe::Receiver, ended: &CancellationToken) -> io::Result<bool> {
     let mut splitter = LineSplitter::new(b'\n', MAX_ANSWER_LEN);
     let mut has_answer = false;
     let mut is_last = false;
@@ -115,25 +121,25 @@ async fn copy_and_check(pipe: &mut pipe::Receiver, ended: &CancellationToken) ->
             biased;
             () = ended.cancelled() => {
                 is_last = true;
-                read_buffered(pipe).await?
+                read_buffered(output)?
             }
-            chunk = read(pipe) => chunk?,
+            chunk = read(output) => chunk?,
         };
         is_last |= chunk.is_empty();
 
         let mut lines = Vec::new();
         splitter.push(chunk.clone(), &mut lines);
-        has_answer |= lines.iter().any(is_answer);
+        has_answer |= lines.iter().any(is_whole_answer);
         print(chunk).await?;
     }
 
-    Ok(has_answer || splitter.finish().as_ref().is_some_and(is_answer))
+    Ok(has_answer || splitter.finish().as_ref().is_some_and(is_whole_answer))
 }
 
 /// Copies the output of processes that the command has left behind.
-async fn copy_rest(mut pipe: pipe::Receiver) -> io::Result<()> {
+async fn copy_rest(output: &pipe::Receiver) -> io::Result<()> {
     loop {
-        let chunk = read(&mut pipe).await?;
+        let chunk = read(output).await?;
         if chunk.is_empty() {
             return Ok(());
         }
@@ -142,18 +148,40 @@ async fn copy_rest(mut pipe: pipe::Receiver) -> io::Result<()> {
 }
 
 /// Waits for output. Returns nothing at its end. Cancel safe.
-async fn read(pipe: &mut pipe::Receiver) -> io::Result<Bytes> {
-    let mut chunk = BytesMut::with_capacity(READ_SIZE);
-    pipe.read_buf(&mut chunk).await?;
-    Ok(chunk.freeze())
+async fn read(output: &pipe::Receiver) -> io::Result<Bytes> {
+    loop {
+        output.readable().await?;
+        match output.try_io(|| read_now(output)) {
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+            read => return read,
+        }
+    }
 }
 
-/// Returns what is in the pipe now. Its end may never come, because other processes can hold it open.
-async fn read_buffered(pipe: &mut pipe::Receiver) -> io::Result<Bytes> {
-    let len = rustix::io::ioctl_fionread(&*pipe)?;
-    let mut chunk = vec![0; len as usize];
-    pipe.read_exact(&mut chunk).await?;
+/// Reads without waiting. Returns nothing at the end of the output.
+fn read_now(output: &pipe::Receiver) -> io::Result<Bytes> {
+    let mut chunk = vec![0; READ_SIZE];
+    let len = match rustix::io::read(output, &mut chunk[..]) {
+        // This is how a terminal ends.
+        Err(Errno::IO) => 0,
+        read => read?,
+    };
+    chunk.truncate(len);
     Ok(chunk.into())
+}
+
+/// Returns what can be read now. The end may never come, because other processes can hold the output open.
+fn read_buffered(output: &pipe::Receiver) -> io::Result<Bytes> {
+    let mut buffered = Vec::new();
+    while buffered.len() < PIPE_CAPACITY {
+        match read_now(output) {
+            Ok(chunk) if chunk.is_empty() => break,
+            Ok(chunk) => buffered.extend_from_slice(&chunk),
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(buffered.into())
 }
 
 /// Writes to stdout. A large chunk is written line by line, so that the output of other commands splits no line.
@@ -170,16 +198,27 @@ async fn print(chunk: Bytes) -> io::Result<()> {
     spawn_blocking(writing).await?
 }
 
-/// An answer may lack its id here, because the command has looked for that in the job itself.
-fn is_answer(line: &Line) -> bool {
-    let Line::Whole(line) = line else {
-        return false;
-    };
+/// Whether any line of a command's whole output is an answer.
+pub(super) fn has_answer(output: &[u8]) -> bool {
+    output.split(|byte| *byte == b'\n').any(is_answer)
+}
+
+fn is_whole_answer(line: &Line) -> bool {
+    matches!(line, Line::Whole(line) if is_answer(line))
+}
+
+/// An answer may lack its id here, because the command has looked for that in the job itself. But an object with other
+/// fields and no id is the command's own output.
+fn is_answer(line: &[u8]) -> bool {
     if memchr::memmem::find(line, b"\"outcome\"").is_none() {
         return false;
     }
+    let Ok(fields) = serde_json::from_slice::<Map<String, Value>>(line) else {
+        return false;
+    };
 
-    serde_json::from_slice::<Value>(line).is_ok_and(|value| {
-        matches!(value["outcome"].as_str(), Some("done" | "fail" | "refuse" | "snooze"))
-    })
+    let outcome = fields.get("outcome").and_then(Value::as_str);
+    let has_only_known_fields = fields.keys().all(|field| ANSWER_FIELDS.contains(&field.as_str()));
+    matches!(outcome, Some("done" | "fail" | "refuse" | "snooze"))
+        && (fields.contains_key("id") || has_only_known_fields)
 }

@@ -4,26 +4,22 @@ use std::{
     env,
     ffi::{OsStr, OsString},
     io,
-    os::unix::{
-        ffi::{OsStrExt, OsStringExt},
-        fs::PermissionsExt,
-        process::CommandExt,
-    },
+    os::unix::{ffi::OsStrExt, fs::PermissionsExt, process::CommandExt},
     path::Path,
     process::Command,
 };
 
 use anyhow::anyhow;
-use memchr::memmem;
 
-use super::{environment::adapt_to_command, scripts::refuse_job_in_script};
+use super::{
+    environment::adapt_to_command,
+    placeholder::{Placeholders, substitute_job},
+    scripts::refuse_script,
+};
 use crate::{
     escape::EscapedBytes,
     exit::{Exit, Failure},
 };
-
-/// Stands for the job in the arguments.
-pub(super) const JOB_PLACEHOLDER: &str = "{}";
 
 /// Where the system looks for programs if `PATH` is not set.
 const DEFAULT_PATH: &str = "/bin:/usr/bin";
@@ -36,13 +32,15 @@ const EXECUTE_BITS: u32 = 0o111;
 pub(crate) struct JobCommand {
     program: OsString,
     args: Vec<OsString>,
+    /// `None` if no argument has the job.
+    placeholders: Option<Placeholders>,
 }
 
 impl JobCommand {
     /// Makes a command of a program and its arguments, without starting it. Fails if the program is not found or not
-    /// executable, or if a shell would run jobs as a part of its script.
+    /// executable, or if a shell or an interpreter would run jobs as a part of its script.
     pub(crate) fn new(mut words: Vec<OsString>) -> Result<Self, Failure> {
-        if let Some(refusal) = refuse_job_in_script(&words) {
+        if let Some(refusal) = refuse_script(&words) {
             return Err(Failure::new(Exit::Usage, anyhow!(refusal)));
         }
         if words.is_empty() {
@@ -50,21 +48,22 @@ impl JobCommand {
         }
 
         let program = words.remove(0);
-        let command = Self { program, args: words };
+        let placeholders = Placeholders::find(&words, |word| find_program(word).is_ok());
+        let command = Self { program, args: words, placeholders };
         find_program(&command.program).map_err(|error| command.start_failure(&error))?;
         Ok(command)
     }
 
-    /// Whether any argument has a [`JOB_PLACEHOLDER`], which the job replaces.
+    /// Whether any argument has a `{}`, which the job replaces.
     pub(crate) fn has_placeholder(&self) -> bool {
-        self.args.iter().any(|arg| contains_job(arg))
+        self.placeholders.is_some()
     }
 
-    /// Returns the command for a job, in a process group of its own. Fails if the job is to be a part of an argument and
-    /// has a NUL byte. Whether the job is too long for an argument shows only when the command is started.
+    /// Returns the command for a job, in a process group of its own. Fails if the job [must not be](Placeholders::check)
+    /// in the arguments. Whether it is too long for one shows only when the command is started.
     pub(crate) fn for_job(&self, job: &[u8]) -> Result<Command, String> {
-        if self.has_placeholder() && job.contains(&0) {
-            return Err("it has a NUL byte, which no argument can have".into());
+        if let Some(placeholders) = &self.placeholders {
+            placeholders.check(job)?;
         }
 
         let mut command = Command::new(&self.program);
@@ -86,26 +85,6 @@ impl JobCommand {
     pub(crate) fn start_failure(&self, error: &io::Error) -> Failure {
         Failure::new(Exit::Start, anyhow!("cannot start '{}': {error}", self.name()))
     }
-}
-
-/// Replaces each [`JOB_PLACEHOLDER`] in an argument by the job.
-fn substitute_job(arg: &OsStr, job: &[u8]) -> OsString {
-    let mut filled = Vec::new();
-    let mut rest = arg.as_bytes();
-
-    while let Some(at) = memmem::find(rest, JOB_PLACEHOLDER.as_bytes()) {
-        filled.extend_from_slice(&rest[..at]);
-        filled.extend_from_slice(job);
-        rest = &rest[at + JOB_PLACEHOLDER.len()..];
-    }
-
-    filled.extend_from_slice(rest);
-    OsString::from_vec(filled)
-}
-
-/// Whether an argument has a [`JOB_PLACEHOLDER`].
-pub(super) fn contains_job(arg: &OsStr) -> bool {
-    memmem::find(arg.as_bytes(), JOB_PLACEHOLDER.as_bytes()).is_some()
 }
 
 /// Checks that the system will find a program, and that some user may execute it. It may still fail to start.

@@ -13,24 +13,24 @@ use std::{
     time::Duration,
 };
 
+use anyhow::anyhow;
 use bytes::Bytes;
 use tokio::{
     io::AsyncWriteExt,
     net::unix::pipe,
     signal::unix::{Signal, SignalKind, signal},
-    sync::SemaphorePermit,
     time::sleep,
 };
 
 use super::{
-    answer_check::{AnswerCheck, CheckedStdout},
+    answer_check::{AnswerCheck, CheckedStdout, has_answer},
     command::JobCommand,
     output::{CapturedStdout, ForwardedStderr},
     process_group::ProcessGroup,
     shortage::Shortage,
     watchdog::Watchdog,
 };
-use crate::log::warn_limited;
+use crate::exit::{Exit, Failure};
 
 /// How many bytes of a reason [`dchan::Job::fail`] keeps. It drops the end, where the last line of stderr is.
 pub(crate) const MAX_JOB_REASON: usize = 1000;
@@ -67,6 +67,8 @@ pub(crate) enum Outcome {
     /// The command could not be started, for a reason that is not due to the job. That includes a shortage of resources
     /// which has lasted until the caller gave up.
     NotStarted(io::Error),
+    /// The command has answered as a resident one would, so it has not understood the job, and will understand no other.
+    NeedsKeepRunning,
 }
 
 /// A command that runs.
@@ -74,6 +76,16 @@ struct Started {
     child: Child,
     /// SIGCHLD. The handler was installed before the command started, so that its end is not missed.
     child_exits: Signal,
+    checked: Option<CheckedStdout>,
+}
+
+/// Where the stdout of a command goes.
+#[derive(Clone, Copy)]
+enum StdoutTo {
+    /// To that of this process, directly or through the check for answers.
+    Ours,
+    /// To a pipe, which the caller reads.
+    Caller,
 }
 
 impl JobRunner {
@@ -118,37 +130,26 @@ impl JobRunner {
         } else {
             Stdio::piped()
         };
-        let turn = self.answer_check.take_turn();
-        let stdout = if turn.is_some() {
-            Stdio::piped()
-        } else {
-            Stdio::inherit()
-        };
-        let mut started = match self.start(job, variables, stdout, stderr, given_up).await {
+        let mut started = match self.start(job, variables, StdoutTo::Ours, stderr, given_up).await {
             Ok(started) => started,
             Err(outcome) => return outcome,
         };
 
-        let checked = started.child.stdout.take().map(CheckedStdout::start);
+        let checked = started.checked.take();
         let uncaptured = CapturedStdout::default();
         let outcome = self
             .supervise_with_stderr(started, job, uncaptured, MAX_JOB_REASON, cancelled)
             .await;
 
-        match checked.zip(turn) {
-            Some((checked, turn)) => self.finish_check(checked, turn, outcome).await,
+        match checked {
+            Some(checked) => self.finish_check(checked, job, outcome).await,
             None => outcome,
         }
     }
 
-    /// Waits until the output of a command that has ended is passed on, and warns if it has an answer. A job whose output
+    /// Waits until the output of a command that has ended is passed on, and looks at its verdict. A job whose output
     /// cannot be written fails, as it would if the command had written to stdout itself.
-    async fn finish_check(
-        &self,
-        checked: CheckedStdout,
-        turn: SemaphorePermit<'_>,
-        outcome: Outcome,
-    ) -> Outcome {
+    async fn finish_check(&self, checked: CheckedStdout, job: &[u8], outcome: Outcome) -> Outcome {
         let is_done = matches!(outcome, Outcome::Done(_));
         let limit = if is_done { self.time_limit } else { Some(STDOUT_TIMEOUT) };
         let has_answer = tokio::select! {
@@ -157,23 +158,27 @@ impl JobRunner {
             _ = wait_for_limit(limit) => Err(io::ErrorKind::TimedOut.into()),
         };
 
-        let name = self.command.name();
         match has_answer {
-            Ok(true) => warn_limited(
-                "ignored answer",
-                format_args!(
-                    "{name} wrote what looks like an answer for --keep-running, but runs without that option: it gets the \
-                     bare job, and exit status 0 completes the job, whatever the answer says"
-                ),
-            ),
-            Ok(false) if is_done => turn.forget(),
+            Ok(true) => return Outcome::NeedsKeepRunning,
+            Ok(false) if is_done => self.answer_check.note_success(job),
             Err(error) if is_done => {
+                let name = self.command.name();
                 return Outcome::Failed(format!("the output of {name} cannot be written: {error}"));
             }
             Ok(false) | Err(_) => {}
         }
 
         outcome
+    }
+
+    /// The failure of `dchan work` or `dchan serve` after [`Outcome::NeedsKeepRunning`].
+    pub(crate) fn keep_running_failure(&self) -> Failure {
+        let error = anyhow!(
+            "{} wrote an answer with an \"outcome\", as for --keep-running, but runs without that option. Add it. If \
+             that line is the command's own output, let a script redirect or change it",
+            self.command.name()
+        );
+        Failure::new(Exit::Usage, error)
     }
 
     /// Runs the command for a job, and returns what it has written to stdout, which must not be more than `limit`
@@ -190,13 +195,23 @@ impl JobRunner {
         // A cancellation also ends the wait for resources.
         let given_up = async { _ = cancelled.as_mut().await };
         let mut started =
-            match self.start(job, variables, Stdio::piped(), Stdio::piped(), given_up).await {
+            match self.start(job, variables, StdoutTo::Caller, Stdio::piped(), given_up).await {
                 Ok(started) => started,
                 Err(outcome) => return outcome,
             };
 
         let stdout = CapturedStdout::new(started.child.stdout.take(), limit);
-        self.supervise_with_stderr(started, job, stdout, usize::MAX, cancelled).await
+        let is_checked = self.answer_check.is_on();
+        let outcome = self.supervise_with_stderr(started, job, stdout, usize::MAX, cancelled).await;
+
+        if is_checked && let Outcome::Done(output) = &outcome {
+            if has_answer(output) {
+                return Outcome::NeedsKeepRunning;
+            }
+            self.answer_check.note_success(job);
+        }
+
+        outcome
     }
 
     /// As [`supervise`](Self::supervise). A failure ends with the last lines of the command's stderr, if that is a pipe,
@@ -229,15 +244,15 @@ impl JobRunner {
         &self,
         job: &[u8],
         variables: &[(&str, &str)],
-        stdout: Stdio,
+        stdout: StdoutTo,
         stderr: Stdio,
         given_up: impl Future<Output = ()>,
     ) -> Result<Started, Outcome> {
         let mut command = self.command.for_job(job).map_err(Outcome::Refused)?;
         command.envs(variables.iter().copied());
-        command.stdout(stdout).stderr(stderr);
+        command.stderr(stderr);
 
-        match self.shortage.retry(|| self.spawn(&mut command, job), given_up).await {
+        match self.shortage.retry(|| self.spawn(&mut command, job, stdout), given_up).await {
             Ok(Some(started)) => Ok(started),
             Ok(None) => Err(Outcome::Failed(format!(
                 "{} was not started: the process that runs it ends",
@@ -258,18 +273,33 @@ impl JobRunner {
     }
 
     /// Tries once to start a command with a job on its stdin. Returns `None` if all commands are being ended.
-    fn spawn(&self, command: &mut Command, job: &[u8]) -> io::Result<Option<Started>> {
+    fn spawn(
+        &self,
+        command: &mut Command,
+        job: &[u8],
+        stdout: StdoutTo,
+    ) -> io::Result<Option<Started>> {
         let child_exits = signal(SignalKind::child())?;
         let stdin = stdin_for(job)?;
-        let child = self.watchdog.watch(|| command.stdin(stdin).spawn(), ProcessGroup::led_by)?;
-        Ok(child.map(|child| Started { child, child_exits }))
+        let (checked, stdout) = match stdout {
+            StdoutTo::Ours if self.answer_check.is_on() => {
+                let (checked, stdout) = CheckedStdout::start()?;
+                (Some(checked), stdout)
+            }
+            StdoutTo::Ours => (None, Stdio::inherit()),
+            StdoutTo::Caller => (None, Stdio::piped()),
+        };
+
+        command.stdin(stdin).stdout(stdout);
+        let child = self.watchdog.watch(|| command.spawn(), ProcessGroup::led_by)?;
+        Ok(child.map(|child| Started { child, child_exits, checked }))
     }
 
     /// Gives the job to a command that was started, and waits for its end and its output. If the command fails or
     /// takes longer than the time limit, or `cancelled` returns a reason, ends all processes of its group.
     async fn supervise(
         &self,
-        Started { mut child, mut child_exits }: Started,
+        Started { mut child, mut child_exits, .. }: Started,
         job: &[u8],
         mut stdout: CapturedStdout,
         cancelled: impl Future<Output = String>,

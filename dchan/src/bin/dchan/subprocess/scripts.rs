@@ -1,12 +1,14 @@
 //! Prevents shell injection by detecting a [placeholder](JOB_PLACEHOLDER) inside a shell script, where the job would be
 //! executed as code.
 //!
-//! The check covers shells, and some programs that pass a script to a shell. It does not cover other programs, such as
-//! ssh or interpreters.
+//! The check covers shells, some programs that pass a script to a shell, and well-known interpreters.
 
 use std::{ffi::OsString, path::Path};
 
-use super::command::{JOB_PLACEHOLDER, contains_job};
+use super::{
+    interpreters::find_interpreter,
+    placeholder::{JOB_PLACEHOLDER, contains_job},
+};
 
 /// Shells: they run the first argument behind their options as a script, if `c` is among these.
 const SHELLS: [&str; 9] = ["sh", "ash", "bash", "csh", "dash", "fish", "ksh", "tcsh", "zsh"];
@@ -26,15 +28,24 @@ struct ShellCaller {
     options_with_value: &'static [u8],
 }
 
-/// Returns the error for a command whose jobs would become a part of a script, as in `sh -c 'echo {}'`, or `None` if
-/// the command may run. The shell may come after programs such as `env` or `nice`.
-pub(super) fn refuse_job_in_script(words: &[OsString]) -> Option<String> {
+/// Returns the error for a command whose jobs would become a part of a script, as in `sh -c 'echo {}'`, or whose
+/// script is blank. Returns `None` if the command may run. The shell may come after programs such as `env` or `nice`.
+pub(super) fn refuse_script(words: &[OsString]) -> Option<String> {
+    if let Some(shell) = find_blank_script(words) {
+        return Some(format!(
+            "the script of {shell} is blank, so each job would count as done without any work. Is a variable unset?"
+        ));
+    }
     if let Some(caller) = find_shell_caller(words) {
         return Some(refusal(caller, "Let the script read it from stdin"));
     }
 
-    let shell = find_shell(words)?;
-    Some(refusal(shell, &advice_for(shell)))
+    if let Some(shell) = find_shell(words) {
+        return Some(refusal(shell, &advice_for(shell)));
+    }
+
+    let (name, interpreter) = find_interpreter(words)?;
+    Some(refusal(name, interpreter.advice))
 }
 
 fn refusal(program: &str, advice: &str) -> String {
@@ -52,6 +63,16 @@ fn advice_for(shell: &str) -> String {
         _ => format!("'… \"$1\" …' {shell}"),
     };
     format!("Give it to the script as an argument: {shell} -c {behind_script} {JOB_PLACEHOLDER}")
+}
+
+/// Returns the shell whose script is blank, as in `sh -c "$UNSET"`.
+fn find_blank_script(words: &[OsString]) -> Option<&'static str> {
+    let (index, args) = find_first_of(words, &SHELLS)?;
+    let at = args.iter().position(|arg| !arg.as_encoded_bytes().starts_with(b"-"))?;
+
+    let follows_option_c = args[..at].last()?.as_encoded_bytes().ends_with(b"c");
+    let is_blank = args[at].as_encoded_bytes().trim_ascii().is_empty();
+    (follows_option_c && is_blank).then_some(SHELLS[index])
 }
 
 /// Returns the shell that would run jobs as a part of its script, if there is one.
@@ -156,7 +177,7 @@ mod tests {
     use super::*;
 
     fn refused(words: &[&str]) -> Option<String> {
-        refuse_job_in_script(&words.iter().map(OsString::from).collect::<Vec<_>>())
+        refuse_script(&words.iter().map(OsString::from).collect::<Vec<_>>())
     }
 
     #[test]

@@ -36,6 +36,9 @@ pub(crate) const COMMAND_NAME: &str = "end-with-parent";
 /// How long to wait for the watchdog process to end all commands. It is longer than [`ProcessGroup::terminate`] takes.
 const END_TIMEOUT: Duration = Duration::from_secs(8);
 
+/// How long the outcomes of commands that a second signal has ended may delay the exit.
+pub(crate) const SETTLE_TIMEOUT: Duration = Duration::from_millis(500);
+
 /// The watchdog process, and the pipe that tells it which commands are running. `None` once it ends them.
 #[derive(Debug)]
 pub(crate) struct Watchdog(RwLock<Option<Child>>);
@@ -64,12 +67,17 @@ impl Watchdog {
         // `working` is kept until the commands have ended. Dropping it would let another worker get their jobs.
         let mut working = pin!(working);
         let done = tokio::select! {
-            done = &mut working => done,
-            () = stop.requested_at_once() => Ok(Exit::Interrupted),
+            done = &mut working => Some(done),
+            () = stop.requested_at_once() => None,
         };
-
         self.end_commands().await;
-        done
+
+        if let Some(done) = done {
+            return done;
+        }
+        // The jobs of these commands get their outcomes. The exit code tells of the signal, whatever else has happened.
+        let _ended = timeout(SETTLE_TIMEOUT, working).await;
+        Ok(Exit::Interrupted)
     }
 
     /// Ends the commands that still run: SIGTERM, and after 5 s SIGKILL. From now on, none can be [started](Self::watch).
