@@ -1,0 +1,75 @@
+//! Commands that were written for `--keep-running`, and are run without it.
+
+use std::process::Stdio;
+
+use serde_json::json;
+
+use crate::cli::{
+    calls::{call, serve},
+    process::{Cluster, until},
+    replicated::{each, json, ok, one, work},
+    work::send,
+};
+
+const ANSWERS: &str = r#"while read -r line || [ -n "$line" ]; do echo '{"id": null, "outcome": "fail", "reason": "secret"}'; done"#;
+
+#[test]
+fn jobs_that_are_answered_stay_as_they_were_and_the_worker_ends() {
+    let (cluster, _node) = one();
+    let args = ["q", "--at-once", "4", "--", "sh", "-c", ANSWERS];
+    let mut worker = work(&cluster, &args, Stdio::null());
+
+    // A blank job gets no answer, and so does not show that the command is an ordinary one.
+    ok(&cluster, "push q", "\n");
+    until("the blank job is done", || json(&cluster, "jobs q --json") == json!([]));
+    ok(&cluster, "push q", "1\n2\n3\n4\n5\n6\n");
+
+    worker.ends_with(2);
+    let said = worker.stderr();
+    assert!(said.contains("--keep-running") && !said.contains("secret"), "{said}");
+    until("all are back, with no attempt used", || {
+        let jobs = json(&cluster, "jobs q --json");
+        each(&jobs, "state") == json!(vec!["waiting"; 6])
+            && each(&jobs, "attempts") == json!(vec![0; 6])
+    });
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn an_answer_is_noticed_on_a_terminal_which_the_command_still_detects() {
+    let cluster = Cluster::start();
+    let command = r#"sh -c 'test -t 1 && stty size <&1; echo "{\"outcome\": \"fail\"}"'"#;
+    let script = format!(
+        "exec \"$PROGRAM\" work jobs --cluster test --peers {} -- {command}",
+        cluster.founder
+    );
+    let Some(mut terminal) = cluster.on_terminal(&script) else {
+        return;
+    };
+
+    let _sender = send(&cluster, &[], "1\n");
+    terminal.ends_with(2);
+    let shown = terminal.stderr();
+    assert!(shown.contains("24 80\r\n{\"outcome\": \"fail\"}\r\n"), "{shown}");
+}
+
+#[test]
+fn output_that_only_has_an_outcome_among_its_fields_is_no_answer() {
+    let cluster = Cluster::start();
+    for output in [r#"{"order": 7, "outcome": "fail"}"#, r#"{"id": 7, "outcome": "approved"}"#] {
+        let mut worker = crate::cli::work::work(&cluster, &[], &["cat"]);
+        send(&cluster, &[], output).ends_with(0);
+        worker.signal("-TERM");
+        worker.ends_with(0);
+    }
+}
+
+#[test]
+fn a_call_that_is_answered_fails_and_the_server_ends() {
+    let cluster = Cluster::start();
+    let mut server = serve(&cluster, &[], &["sh", "-c", ANSWERS]);
+
+    let said = call(&cluster, &[], b"1\n").fails(5);
+    assert!(said.contains("--keep-running"), "{said}");
+    server.ends_with(2);
+}
