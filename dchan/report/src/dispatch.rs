@@ -25,7 +25,7 @@ pub struct Dispatch {
     pub running: Vec<JobRow>,
     /// Set from the start of a restore until its resume. It is `true` once the queue has all of its backup.
     pub restored: Option<bool>,
-    /// The number of unfinished jobs at which the queue refuses pushes, if it has such a bound.
+    /// The number of waiting, delayed and running jobs at which the queue refuses pushes, if it has such a bound.
     pub at_most: Option<u64>,
     /// Whether producers have waited for room in the last few seconds.
     pub has_waiting_producers: bool,

@@ -3,10 +3,12 @@
 #[cfg(feature = "json")]
 pub use crate::json::{
     BOM, Json, JsonAnswer, JsonLine, JsonText, JsonWriter, Style, Text, WithTextForms,
+    check_integers, fits_64_bits, numbers_in,
 };
 pub use crate::{
     bytes::ByteSize,
     command::CommandReport,
+    job_cause::JobCause,
     moves::{MoveReport, Obstacle},
     reason_counter::ReasonCounter,
     reasons::{ReasonGroup, are_reasons_alike, group_reasons, reason_contains, reason_matches},

@@ -3,6 +3,8 @@
 use dchan_core::JobId;
 use serde::{Deserialize, Serialize};
 
+use crate::job_cause::JobCause;
+
 /// A failed or running job.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -16,11 +18,14 @@ pub struct JobRow {
     pub attempts: u32,
     /// The seconds since the job was pushed.
     pub ago: f64,
+    /// Why a failed job has failed. `None` for a running one.
+    #[doc(hidden)]
+    pub cause: Option<JobCause>,
 }
 
 impl JobRow {
     #[doc(hidden)]
     pub fn new(id: JobId, job: String, attempts: u32, ago: f64) -> Self {
-        Self { id: id.to_string(), job, attempts, ago }
+        Self { id: id.to_string(), job, attempts, ago, cause: None }
     }
 }

@@ -11,6 +11,7 @@ mod copies;
 mod dispatch;
 #[doc(hidden)]
 pub mod internal;
+mod job_cause;
 mod job_row;
 #[cfg(feature = "json")]
 mod json;

@@ -5,7 +5,10 @@ use std::time::UNIX_EPOCH;
 use dchan_core::{Expiries, JobCounts, JobId, NodeId, OutboxMetrics, internal::environment};
 use serde::{Deserialize, Serialize};
 
-use crate::{command::CommandReport, copies::CopyRow, dispatch::Dispatch, moves::MoveReport};
+use crate::{
+    command::CommandReport, copies::CopyRow, dispatch::Dispatch, job_cause::JobCause,
+    moves::MoveReport,
+};
 
 /// The status of one node.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -61,6 +64,8 @@ pub struct ReplicaReport {
     pub has_copy: bool,
     /// Why the node's copy does not take part in the replication.
     pub fault: Option<String>,
+    /// The fault is that this founder has not been sent a copy. Only a leader can know why.
+    pub awaits_replica: bool,
     /// What is slow about the node's disk.
     pub slow_disk: Option<String>,
     /// The path of a copy that the node has set aside, because the other founders have lost some of its changes.
@@ -102,10 +107,25 @@ pub struct ShortageReport {
     pub is_refusing: bool,
     /// How much is used, and by which queues, in words.
     pub usage: String,
-    /// What an operator can do about it.
+    /// Whether the room is taken by jobs, which workers can finish.
+    pub workers_help: bool,
+    /// What an operator can do about it. If workers help, this is the rest of a sentence, with the alternatives to them.
     pub remedy: String,
     /// The names of the queues that take the most, the largest first.
     pub queues: Vec<String>,
+}
+
+impl ShortageReport {
+    /// Returns the remedy as sentences. `instead_of_workers` begins them if the jobs of the largest queue need something
+    /// else than workers.
+    pub fn advice(&self, instead_of_workers: Option<&str>) -> String {
+        if !self.workers_help {
+            return self.remedy.clone();
+        }
+
+        let first = instead_of_workers.unwrap_or("Run workers for the largest queue");
+        format!("{first}, {}", self.remedy)
+    }
 }
 
 /// A process that the node refuses, because a node of the view has the same identity.
@@ -309,6 +329,7 @@ pub struct FailedJob {
     /// The start of the job's payload.
     pub text: String,
     pub attempts: u32,
+    pub cause: Option<JobCause>,
     /// The time since the job was pushed, in seconds.
     pub age: f64,
 }

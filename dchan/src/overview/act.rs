@@ -89,9 +89,17 @@ mod queues {
         let mut scan = Scan::new(client, selection).at_most(count);
         let changed = scan.change_all(change).await.map_err(no_answer)?;
         if changed == 0 {
-            return Err(ActError::NotFound("these jobs are retried or discarded already".into()));
+            return Err(ActError::NotFound(none_left(change).into()));
         }
         Ok(format!("{} {done}.", count_jobs(changed)))
+    }
+
+    fn none_left(change: Change) -> &'static str {
+        if change == Change::Retry {
+            "these jobs are retried or discarded already, or are follow-ups of incomplete batches"
+        } else {
+            "these jobs are retried or discarded already"
+        }
     }
 
     async fn change_schedule(

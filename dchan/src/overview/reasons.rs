@@ -19,7 +19,9 @@ pub(super) fn rows(queue: &QueueReport) -> Vec<ReasonRow> {
     for failed in &queue.failed {
         let mut jobs = Vec::new();
         for job in &failed.jobs {
-            jobs.push(JobRow::new(job.id, job.text.clone(), job.attempts, job.age));
+            let mut row = JobRow::new(job.id, job.text.clone(), job.attempts, job.age);
+            row.cause = job.cause;
+            jobs.push(row);
         }
 
         let cursor = Cursor { count: failed.count, until: queue.failed_until };

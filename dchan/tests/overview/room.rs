@@ -61,9 +61,8 @@ async fn a_full_queue_gets_the_advice_that_empties_it() {
         let id = queue.push(BAD).await.unwrap().id();
         queue.outcome(id).await.unwrap();
     }
-    until_advised(&node, "queue-full", "Retry or discard its failed jobs").await;
+    assert_eq!(kinds(&node).await, ["failed"], "failed jobs fill no queue");
     queue.change(QueueChange::Discard(None)).await.unwrap();
-    until_gone(&node, "queue-full").await;
 
     node.jobs::<u32>("q").rate(1, HOUR).await.unwrap();
     queue.push_all(0..5).await.unwrap();

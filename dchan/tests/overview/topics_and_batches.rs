@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use dchan::{
-    JobId, Node,
+    JobId, JobStatus, Node,
     overview::{Act, Action},
     testing::Cluster,
 };
@@ -109,4 +109,29 @@ async fn a_follow_up_cannot_be_run_before_its_batch_ends() {
     let snapshot = overview.next().await;
     assert_eq!(channel(&snapshot, "rows").unwrap().later, Some(1));
     assert!(snapshot.batches[0].closed);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_follow_up_of_an_incomplete_batch_is_run_only_by_its_id() {
+    let cluster = Cluster::start(1).founders(1).await;
+    let rows = cluster.node(0).jobs::<u32>("rows").await.unwrap();
+    let member = rows.push(1).batch(JobId(1)).await.unwrap().id();
+    let follow_up = rows.push(2).after_batch(JobId(1)).await.unwrap().id();
+    rows.cancel(member).await.unwrap();
+
+    let mut overview = cluster.node(0).overview();
+    let failed = trouble(&mut overview, "failed").await;
+    assert!(failed.todo.contains("A retry by its own id"), "{failed:?}");
+
+    let row = channel(&overview.next().await, "rows").unwrap().reasons.remove(0);
+    assert_eq!(serde_json::json!(row.jobs[0])["cause"], "incomplete_batch");
+    let retry_all = Action::shown(Act::RetryShown, "rows", &row.reason, &row.cursor);
+    let error = overview.act(&retry_all).await.unwrap_err();
+    assert!(error.to_string().contains("incomplete batches"), "{error}");
+
+    overview
+        .act(&Action::job(Act::Retry, "rows", &follow_up.to_string()))
+        .await
+        .unwrap();
+    assert_eq!(rows.state(follow_up).await.unwrap(), JobStatus::Waiting);
 }

@@ -263,6 +263,18 @@ async fn a_worker_that_dies_with_any_job_blames_none_and_no_discard_is_advised()
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_error_with_the_words_of_a_lost_worker_is_an_ordinary_failure() {
+    let (cluster, node, queue) = start().await;
+    let mut worker = worker(&cluster.node(WORKER), 1).await;
+    let id = queue.push(0).attempts(1).await.unwrap().id();
+    next(&mut worker).await.fail("the process that had it is gone");
+    queue.outcome(id).await.unwrap();
+
+    let failed = trouble(&mut node.overview(), "failed").await;
+    assert_eq!(failed.todo, "Inspect and retry them with `dchan jobs q`.");
+}
+
+#[tokio::test(start_paused = true)]
 async fn jobs_that_were_lost_together_are_retried_one_at_a_time_and_none_is_given_up() {
     let (cluster, node, queue) = start().await;
     let neighbour = queue.push(0).attempts(1).await.unwrap().id();

@@ -2,7 +2,7 @@
 //!
 //! This follows the debouncer. An *effect* therefore stays on display until the problem that explains it appears.
 
-use super::{CRITICAL, Kind, Trouble, count, replicated::RECOVERY_NOTE, sort};
+use super::{CRITICAL, Kind, Trouble, count, sort};
 use crate::overview::{NodeRow, gather::Known};
 
 /// The widest causes come first.
@@ -27,6 +27,11 @@ pub(in crate::overview) fn merge_effects(
             let effects =
                 troubles.extract_if(.., |other| explains(&cause, other, nodes, known)).collect();
             include(&mut cause, effects);
+
+            // As an effect, this problem needs no such note, because its cause has one.
+            if kind == Kind::QueuesNoLeader {
+                cause.why += " If most copies are lost for good, see `dchan recover --help`.";
+            }
             troubles.push(cause);
         }
     }
@@ -104,7 +109,7 @@ fn add_evidence(cause: &mut Trouble, effect: &Trouble) {
     match Kind::of(effect) {
         Some(Kind::QueuesNoLeader) => {
             cause.why += " The replicated queues have no leader either. ";
-            cause.why += effect.why.trim_end_matches(RECOVERY_NOTE);
+            cause.why += &effect.why;
         }
         // The lack of a leader names its founders itself.
         _ if cause.is(Kind::NoLeader) || cause.is(Kind::QueuesNoLeader) => {}

@@ -6,9 +6,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dchan_core::{JobId, internal::retry::Cause};
+use dchan_core::JobId;
 use dchan_report::internal::{
-    FailureReport, QueueReport, are_reasons_alike, group_reasons, reason_matches,
+    FailureReport, JobCause, QueueReport, are_reasons_alike, group_reasons, reason_matches,
 };
 
 use super::{Kind, Trouble, count, jobs_command, quoted};
@@ -337,7 +337,13 @@ fn failed(row: &ChannelRow) -> Option<Trouble> {
 fn advice_for_failed(row: &ChannelRow) -> String {
     let name = &row.name;
     let Some(lost) = row.reasons.iter().find(|reason| may_kill_workers(reason)) else {
-        return format!("Inspect and retry them with `{}`.", jobs_command(name, &[]));
+        let mut advice = format!("Inspect and retry them with `{}`.", jobs_command(name, &[]));
+        let mut jobs = row.reasons.iter().flat_map(|reason| &reason.jobs);
+        if jobs.any(|job| job.cause == Some(JobCause::IncompleteBatch)) {
+            advice += " A follow-up waits again when a failed member of its batch is retried. A retry by its own id runs \
+                       it without the missing members.";
+        }
+        return advice;
     };
 
     // Among several such jobs, most may only have been running beside the one that is to blame.
@@ -358,9 +364,11 @@ fn advice_for_failed(row: &ChannelRow) -> String {
 /// Returns whether these jobs have failed because their workers died. A worker that dies as the leader leaves its job
 /// missing, but so can one ordinary failover.
 fn may_kill_workers(row: &ReasonRow) -> bool {
-    let was_retried = row.jobs.iter().any(|job| job.attempts > 1);
-    let cause = Cause::of(&row.reason);
-    cause.is_loss() && (cause != Cause::Failover || was_retried)
+    row.jobs.iter().any(|job| match job.cause {
+        Some(JobCause::WorkerLost) => true,
+        Some(JobCause::Failover) => job.attempts > 1,
+        _ => false,
+    })
 }
 
 impl Retries {

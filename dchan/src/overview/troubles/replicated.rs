@@ -20,12 +20,6 @@ use crate::overview::{
 
 /// The leader may need this many seconds to notice that a founder has started.
 const START_SECONDS: f64 = 10.0;
-/// How the fault of a founder that has not been sent a replica begins.
-const AWAITS_REPLICA: &str = "this founder has no copy";
-/// How the leader's remedy for a shortage begins, whatever keeps the jobs in that queue.
-const RUN_WORKERS: &str = "Run workers for the largest queue";
-pub(super) const RECOVERY_NOTE: &str =
-    " If most copies are lost for good, see `dchan recover --help`.";
 
 pub(super) fn find(snapshot: &Snapshot, parts: &Parts<'_>) -> Vec<Trouble> {
     let mut troubles = Vec::new();
@@ -36,7 +30,8 @@ pub(super) fn find(snapshot: &Snapshot, parts: &Parts<'_>) -> Vec<Trouble> {
         if let Some(fault) = fault_of(report)
             && !lost.contains(node)
         {
-            troubles.push(copy_fault(node, cause(parts, node, fault)));
+            let from_leader = why_none_is_sent(parts, node).filter(|_| awaits_replica(report));
+            troubles.push(copy_fault(node, from_leader.unwrap_or(fault)));
         }
     }
     troubles.extend(restore(snapshot));
@@ -123,25 +118,24 @@ fn fault_of(report: &Report) -> Option<&str> {
     report.replica.as_ref()?.fault.as_deref()
 }
 
-/// Returns the cause of a node's fault. A founder that waits for a replica cannot know why it gets none. If there is
-/// a leader, its reason for the missing replica is used instead.
-fn cause<'a>(parts: &Parts<'a>, node: &str, fault: &'a str) -> &'a str {
-    let leader = parts.replicated.and_then(|replicated| replicated.leader.as_ref());
-    let replicas = leader.map_or(&[][..], |leader| &leader.copies);
-    let replica = replicas.iter().find(|replica| {
+fn awaits_replica(report: &Report) -> bool {
+    report.replica.as_ref().is_some_and(|replica| replica.awaits_replica)
+}
+
+/// Returns the leader's reason for the missing replica of a founder, which cannot know itself why it gets none.
+fn why_none_is_sent<'a>(parts: &Parts<'a>, node: &str) -> Option<&'a str> {
+    let leader = parts.replicated?.leader.as_ref()?;
+    let replica = leader.copies.iter().find(|replica| {
         replica.founder && replica.node == node && replica.state == CopyState::Missing
-    });
-    match replica {
-        Some(replica) if fault.starts_with(AWAITS_REPLICA) => &replica.reason,
-        _ => fault,
-    }
+    })?;
+    Some(&replica.reason)
 }
 
 /// Returns the founders that run without a replica, if the queues have no leader and the others are no majority.
 fn lost_majority<'a>(parts: &Parts<'a>) -> Vec<&'a str> {
     let mut lost = Vec::new();
     for (node, report) in &parts.nodes {
-        if fault_of(report).is_some_and(|fault| fault.starts_with(AWAITS_REPLICA)) {
+        if awaits_replica(report) {
             lost.push(*node);
         }
     }
@@ -188,8 +182,7 @@ fn no_leader(snapshot: &Snapshot, replicated: &Replicated, parts: &Parts<'_>) ->
     if !lost.is_empty() {
         cause += &format!(" These founders run without a copy on their disks: {}.", list(&lost));
     }
-    let why =
-        format!("Their pushes fail, no job begins, and their jobs {shown}.{cause}{RECOVERY_NOTE}");
+    let why = format!("Their pushes fail, no job begins, and their jobs {shown}.{cause}");
 
     let todo = match down[..] {
         [] if !lost.is_empty() => RECOVER.into(),
@@ -293,15 +286,15 @@ fn shortage(kind: Kind, resource: &str, report: &ShortageReport) -> Trouble {
 /// Returns the leader's remedy, without the advice to run workers if those would not make the largest queue smaller.
 fn remedy(report: &ShortageReport, snapshot: &Snapshot, parts: &Parts<'_>) -> String {
     let largest = snapshot.channels.iter().find(|row| Some(&row.name) == report.queues.first());
-    let Some((row, alternatives)) = largest.zip(report.remedy.strip_prefix(RUN_WORKERS)) else {
-        return report.remedy.clone();
+    let Some(row) = largest.filter(|_| report.workers_help) else {
+        return report.advice(None);
     };
 
     let queue = parts.channels.get(&*row.name).and_then(|channel| channel.queue);
     if let Some(advice) = queue.and_then(|queue| room::advice_if_abandoned(row, queue)) {
         return advice;
     }
-    room::remedy_besides_workers(row).unwrap_or_else(|| RUN_WORKERS.into()) + alternatives
+    report.advice(room::remedy_for_size(row).as_deref())
 }
 
 /// Reports that the leader refuses pushes for `reason`. `all` is all replicas.
@@ -354,7 +347,7 @@ fn missing(replica: &CopyRow, all: &[CopyRow], parts: &Parts<'_>) -> Trouble {
 
 #[cfg(test)]
 mod tests {
-    use dchan_report::internal::LeaderReport;
+    use dchan_report::internal::ReplicaReport;
 
     use super::*;
     use crate::overview::troubles::{CRITICAL, WARNING};
@@ -389,16 +382,23 @@ mod tests {
 
     #[test]
     fn the_leader_says_why_a_founder_gets_no_replica() {
-        let guess = "this founder has no copy of the replicated queues: run `dchan recover`";
         let mut full = voter("full", CopyState::Missing, true);
         full.reason = "its disk is full".into();
         let leader = LeaderReport { copies: vec![full], ..LeaderReport::default() };
-        let replicated = Replicated { leader: Some(leader), ..Replicated::default() };
-        let parts = Parts { replicated: Some(&replicated), ..Parts::default() };
+        let led = Replicated { leader: Some(leader), ..Replicated::default() };
 
-        assert_eq!(cause(&parts, "full", guess), "its disk is full");
-        assert_eq!(cause(&parts, "full", "it is damaged"), "it is damaged");
-        assert_eq!(cause(&Parts::default(), "full", guess), guess);
+        // The words of the fault are always the same, and decide nothing.
+        for (awaits_replica, replicated, expected) in [
+            (true, Some(&led), "“its disk is full”"),
+            (false, Some(&led), "“this founder has no copy”"),
+            (true, None, "“this founder has no copy”"),
+        ] {
+            let fault = Some("this founder has no copy".into());
+            let replica = ReplicaReport { fault, awaits_replica, ..ReplicaReport::default() };
+            let report = Report { replica: Some(replica), ..Report::default() };
+            let parts = Parts { nodes: vec![("full", &report)], replicated, ..Parts::default() };
+            assert_eq!(find(&Snapshot::default(), &parts)[0].why, expected);
+        }
     }
 
     #[test]

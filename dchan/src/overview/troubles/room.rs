@@ -45,10 +45,7 @@ fn near_bound(row: &ChannelRow, queue: &QueueReport) -> Option<Trouble> {
     } else {
         (false, format!("{} is nearly full", row.name))
     };
-    let mut why = format!(
-        "Its bound is {bound} unfinished jobs. It has {jobs}, of which {} have failed.",
-        queue.counts.failed
-    );
+    let mut why = format!("Its bound is {bound} unfinished jobs, and it has {jobs}.");
     if let Some(pattern) = &queue.blocking_pattern {
         why += &format!(" While it is full, no queue gets the events of {}.", quoted(pattern));
     }
@@ -63,9 +60,10 @@ pub(super) fn is_full(queue: &QueueReport) -> bool {
     queue.dispatch.at_most.is_some_and(|bound| unfinished(queue) >= bound)
 }
 
+/// Counts the jobs that count towards a bound, which failed ones do not.
 fn unfinished(queue: &QueueReport) -> u64 {
     let counts = queue.counts;
-    let by_state = [counts.waiting, counts.delayed, counts.running, counts.failed];
+    let by_state = [counts.waiting, counts.delayed, counts.running];
     by_state.into_iter().fold(0, usize::saturating_add) as u64
 }
 
@@ -78,7 +76,7 @@ pub(super) fn advice_at_bound(row: &ChannelRow, queue: &QueueReport) -> String {
         Some(_) => "Stop its workers from dying",
         None => "Run more workers",
     };
-    let remedy = remedy_besides_workers(row).unwrap_or_else(|| for_workers.into());
+    let remedy = remedy_for_unfinished(row).unwrap_or_else(|| for_workers.into());
     let command = jobs_command(&row.name, &["--at-most", "N"]);
     format!("{remedy}, or raise the bound with `{command}`.")
 }
@@ -96,21 +94,29 @@ pub(super) fn advice_if_abandoned(row: &ChannelRow, queue: &QueueReport) -> Opti
     ))
 }
 
-/// Returns what makes a queue smaller, as the start of a sentence. Returns `None` if more workers do.
-pub(super) fn remedy_besides_workers(row: &ChannelRow) -> Option<String> {
-    let due = row.waiting.saturating_add(row.running.unwrap_or(0));
-    let delayed = row.later.unwrap_or(0);
-
-    if row.failed > due.max(delayed) {
+/// Returns what makes a queue take less memory and disk space, as the start of a sentence. Returns `None` if more workers do.
+pub(super) fn remedy_for_size(row: &ChannelRow) -> Option<String> {
+    if row.failed > due(row).max(row.later.unwrap_or(0)) {
         Some("Retry or discard its failed jobs".into())
-    } else if delayed > due {
+    } else {
+        remedy_for_unfinished(row)
+    }
+}
+
+/// Like [`remedy_for_size`], for the jobs that count towards a bound.
+fn remedy_for_unfinished(row: &ChannelRow) -> Option<String> {
+    if row.later.unwrap_or(0) > due(row) {
         Some("Run its delayed jobs early or cancel them".into())
     } else {
         remedy_for_waiting(row)
     }
 }
 
-/// Like [`remedy_besides_workers`], for the waiting jobs alone.
+fn due(row: &ChannelRow) -> u64 {
+    row.waiting.saturating_add(row.running.unwrap_or(0))
+}
+
+/// Like [`remedy_for_size`], for the waiting jobs alone.
 pub(super) fn remedy_for_waiting(row: &ChannelRow) -> Option<String> {
     match &*row.dispatch.held_back_by {
         _ if row.paused => Some("Resume the queue".into()),
@@ -155,8 +161,7 @@ pub(super) fn name_set_aside(troubles: &mut [Trouble], parts: &Parts<'_>) {
 
         if let Some(hint) = &hint {
             trouble.why = format!("{} {}", trouble.why, hint.why);
-            let otherwise = trouble.todo.replace("delete queue files", "delete other queue files");
-            trouble.todo = format!("{} {otherwise}", hint.todo);
+            trouble.todo = format!("{} Apart from that: {}", hint.todo, trouble.todo);
         }
         if !slow.is_empty() {
             trouble.why += &format!(

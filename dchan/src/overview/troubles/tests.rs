@@ -344,7 +344,8 @@ fn a_name_is_one_argument_of_a_suggested_command() {
 #[test]
 fn a_full_disk_names_what_was_set_aside_and_what_keeps_the_jobs() {
     let shortage = ShortageReport {
-        remedy: "Run workers for the largest queue, or free disk space.".into(),
+        workers_help: true,
+        remedy: "or free disk space.".into(),
         queues: vec!["pictures".into()],
         ..ShortageReport::default()
     };
@@ -358,7 +359,11 @@ fn a_full_disk_names_what_was_set_aside_and_what_keeps_the_jobs() {
     let paused = ChannelRow { paused: true, ..queue(Vec::new()) };
     let low = &find(&Snapshot { channels: vec![paused], ..Snapshot::default() }, &parts)[0];
     assert!(low.why.contains("damaged-1 on a"), "{low:?}");
-    assert!(low.todo.ends_with("delete it. Resume the queue, or free disk space."), "{low:?}");
+    assert!(
+        low.todo
+            .ends_with("delete it. Apart from that: Resume the queue, or free disk space."),
+        "{low:?}"
+    );
 }
 
 #[test]

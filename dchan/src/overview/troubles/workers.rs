@@ -88,7 +88,8 @@ pub(super) fn hung(row: &ChannelRow, parts: &ChannelParts<'_>) -> Option<Trouble
 
 /// Returns whether jobs wait that would begin if the running ones ended.
 fn waits_for_running(row: &ChannelRow) -> bool {
-    if row.waiting == 0 || row.paused || row.dispatch.held_back_by.starts_with("rate") {
+    let waits_for_rate = matches!(&*row.dispatch.held_back_by, "rate" | "rate_per_group");
+    if row.waiting == 0 || row.paused || waits_for_rate {
         return false;
     }
 
