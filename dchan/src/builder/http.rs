@@ -7,7 +7,7 @@ use dchan_core::{Addr, ConfigError, tls::Tls};
 use super::{Builder, addrs::parse};
 use crate::{
     Node, StartError,
-    http::{Auth, HttpOnly, Server, Token},
+    http::{Auth, HttpOnly, Protection, Server, Token},
 };
 
 /// What the builder was told about the HTTP server.
@@ -16,6 +16,7 @@ pub(super) struct HttpSettings {
     addr: Option<String>,
     /// The setter cannot fail, so the error of an invalid token waits here until the node starts.
     token: Option<Result<Token, &'static str>>,
+    page_token: Option<Result<Token, &'static str>>,
     is_behind_proxy: bool,
     connections: Option<NonZeroUsize>,
     only: Option<HttpOnly>,
@@ -25,11 +26,8 @@ pub(super) struct HttpSettings {
 pub(super) struct ServerToStart {
     /// The listen address, or `None` if the node has no HTTP server.
     at: Option<Addr>,
-    tls: Option<Tls>,
-    cluster: String,
-    auth: Option<Auth>,
+    protection: Protection,
     connections: Option<usize>,
-    only: Option<HttpOnly>,
 }
 
 impl Builder {
@@ -46,9 +44,10 @@ impl Builder {
     /// | `/` | A page that shows the state of the cluster and can modify its queues. |
     /// | `/queues/…`, `/topics/…`, `/batches/…`, `/channels/…`, `/calls/…`, `/openapi.json` | The API, which needs a [token](Self::http_token). |
     ///
-    /// The probes and metrics require no certificate on any address. On a loopback address, the page is open to every
-    /// program on the machine. On other addresses, it requires `https` and, like a node, a client certificate from the
-    /// cluster's certificate authority. See [`tls`](Self::tls).
+    /// The probes and metrics are open on any address. The page is open over `https` to a client with a certificate from
+    /// the cluster's certificate authority: see [`tls`](Self::tls). Plain HTTP serves it on a loopback address, and asks for
+    /// the [token](Self::http_token) if the node has one. Without a token, it is open to every program on the machine
+    /// if the node has no certificates, and closed if it has.
     pub fn http(mut self, addr: impl ToString) -> Self {
         self.http.addr = Some(addr.to_string());
         self
@@ -60,13 +59,28 @@ impl Builder {
     /// Each request must have the header `Authorization: Bearer TOKEN`. The token has at least 16 ASCII characters, and
     /// grants access to all queues, channels and services. Beyond loopback, the API also requires `https`, with the node's
     /// [certificate](Self::tls) and none of the client's, or [`http_behind_proxy`](Self::http_behind_proxy).
+    ///
+    /// On plain HTTP, the page needs the token too. A browser asks for it as a password, with any user name.
     pub fn http_token(mut self, token: impl AsRef<str>) -> Self {
         self.http.token = Some(Token::new(token.as_ref()));
         self
     }
 
-    /// Declares that a proxy terminates TLS in front of the [HTTP server](Self::http), so that the API accepts plain HTTP
-    /// on any address. The page then needs the [token](Self::http_token) too, which a browser asks for as a password.
+    /// Like [`http_token`](Self::http_token), but the API stays off, so the token opens only the page. For `dchan web`.
+    #[doc(hidden)]
+    pub fn http_page_token(mut self, token: &str) -> Self {
+        self.http.page_token = Some(Token::new(token));
+        self
+    }
+
+    /// Returns whether the node has certificates, without which the page needs no token. For `dchan web`.
+    #[doc(hidden)]
+    pub fn has_certificates(&self) -> bool {
+        self.certificates().is_some()
+    }
+
+    /// Declares that a proxy terminates TLS in front of the [HTTP server](Self::http), so that the API and the page
+    /// accept plain HTTP on any address, with the [token](Self::http_token).
     pub fn http_behind_proxy(mut self) -> Self {
         self.http.is_behind_proxy = true;
         self
@@ -100,11 +114,6 @@ impl Builder {
             return Err(StartError::Config(ConfigError::new("http", "not set", expected)));
         }
 
-        #[cfg(any(feature = "grpc", feature = "quic"))]
-        let tls = self.security.tls.clone();
-        #[cfg(not(any(feature = "grpc", feature = "quic")))]
-        let tls = None;
-
         let is_behind_proxy = self.http.is_behind_proxy;
         let auth = match self.http.token {
             Some(Ok(token)) => Some(Auth { token, is_behind_proxy }),
@@ -115,14 +124,26 @@ impl Builder {
             None => None,
         };
 
-        Ok(ServerToStart {
-            at,
-            tls,
+        let page_token = self.http.page_token.transpose();
+        let protection = Protection {
+            tls: self.certificates(),
             cluster: self.config.cluster_name.clone(),
             auth,
-            connections: self.http.connections.map(usize::from),
+            page_token: page_token.map_err(|reason| StartError::HttpToken { reason })?,
             only: self.http.only,
-        })
+        };
+        Ok(ServerToStart { at, protection, connections: self.http.connections.map(usize::from) })
+    }
+
+    #[cfg(any(feature = "grpc", feature = "quic"))]
+    fn certificates(&self) -> Option<Tls> {
+        self.security.tls.clone()
+    }
+
+    #[cfg(not(any(feature = "grpc", feature = "quic")))]
+    #[expect(clippy::unused_self, reason = "only a transport has certificates")]
+    fn certificates(&self) -> Option<Tls> {
+        None
     }
 }
 
@@ -138,9 +159,7 @@ impl ServerToStart {
         };
 
         let at = super::addrs::fall_back_to_ipv4(at);
-        let server =
-            Server::listen(&at, self.tls, self.cluster, self.auth, self.only, self.connections)
-                .await?;
+        let server = Server::listen(&at, self.protection, self.connections).await?;
         // A start that is cancelled must leave no server behind.
         let stop_if_dropped = server.stop_if_dropped();
 

@@ -105,17 +105,18 @@ impl Site {
             return forbidden("a viewer's certificate only reads");
         }
 
+        // The host comes first, so that no browser asks for the token in the name of another site.
         let headers = request.headers();
+        if let Err(refusal) = access.check_host(headers) {
+            return forbidden(refusal);
+        }
         if access.lacks_password(headers) {
             return ask_for_password();
         }
         // Other sites may link to the page, but may not use the routes behind it.
-        let checked = if route == Route::Page {
-            access.check_host(headers)
-        } else {
-            access.check_origin(headers)
-        };
-        if let Err(refusal) = checked {
+        if route != Route::Page
+            && let Err(refusal) = access.check_origin(headers)
+        {
             return forbidden(refusal);
         }
 

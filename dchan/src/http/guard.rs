@@ -16,8 +16,12 @@ use super::Token;
 /// What is known of the client of a connection, which decides the routes that it may use.
 #[derive(Clone, Debug)]
 pub(super) enum Access {
-    /// Programs on this machine.
+    /// A program on this machine, on plain HTTP, at a node with neither a token nor certificates.
     Machine,
+    /// Like `Machine`, at a node with a token. It may be any user's program, or a proxy, so it must give that token.
+    MachineWithToken(Token),
+    /// Like `Machine`, at a node with certificates and no token. It can prove nothing, and so gets no dashboard.
+    MachineWithoutProof,
     /// A client with a certificate of the cluster's authority. The `Tls` is that of this node, whose names are compared
     /// with the `Host` header.
     Certificate(Tls),
@@ -48,7 +52,7 @@ impl Access {
 
     /// Returns whether the client must give the token before it sees the page, and has not.
     pub(super) fn lacks_password(&self, headers: &HeaderMap) -> bool {
-        let Self::Proxy(token) = self else {
+        let (Self::MachineWithToken(token) | Self::Proxy(token)) = self else {
             return false;
         };
         token.check(headers).is_err() && !token.is_password(headers)
@@ -59,9 +63,12 @@ impl Access {
     pub(super) fn check_host(&self, headers: &HeaderMap) -> Result<(), Refusal> {
         let no_page_here = "only probes and metrics are here: the page needs a loopback address, or https and a \
                           certificate of the cluster";
+        let no_proof = "this node has certificates, so its page needs https and one of the cluster, or a token \
+                        (DCHAN_HTTP_TOKEN). `dchan web` serves the page too";
         let host = single_header(headers, HOST).and_then(host_of);
         match (self, host) {
             (Self::Encrypted | Self::Unprotected, _) => Err(no_page_here),
+            (Self::MachineWithoutProof, _) => Err(no_proof),
             (Self::Proxy(_), _) => Ok(()),
             (_, Some(host)) if host.is_loopback() => Ok(()),
             (Self::Certificate(tls) | Self::Viewer(tls), Some(host))
@@ -75,9 +82,8 @@ impl Access {
         }
     }
 
-    /// Checks [the host](Self::check_host), and that the request does not come from the page of another origin.
+    /// Checks that the request does not come from the page of another origin.
     pub(super) fn check_origin(&self, headers: &HeaderMap) -> Result<(), Refusal> {
-        self.check_host(headers)?;
         match self {
             Self::Proxy(_) => check_proxied_origin(headers),
             _ => check_own_origin(headers),

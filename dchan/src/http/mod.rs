@@ -28,6 +28,7 @@ pub use self::job_json::describe_batch;
 pub(crate) use self::{
     api::Backend,
     server::Server,
+    site::Protection,
     token::{Auth, Token},
 };
 pub use self::{

@@ -13,10 +13,7 @@ use std::{
     time::Duration,
 };
 
-use dchan_core::{
-    Addr,
-    tls::{Tls, identity_of},
-};
+use dchan_core::{Addr, tls::identity_of};
 use futures::stream;
 use hyper::{
     body::{Body, Frame, SizeHint},
@@ -40,7 +37,7 @@ use tokio_util::{
 use tracing::warn;
 
 use super::{
-    Auth, Backend, HttpOnly,
+    Backend, HttpOnly, Protection,
     connections::{Connection, Connections, Exchange},
     guard::Access,
     site::Site,
@@ -85,14 +82,10 @@ pub(crate) struct Server {
 
 impl Server {
     /// Binds the address and starts serving. The probes report a starting node until [`attach`](Self::attach) is
-    /// called. Without `auth`, the API is off. `connections` limits the requests that are served at a time, and `None`
-    /// selects the default.
+    /// called. `connections` limits the requests that are served at a time, and `None` selects the default.
     pub(crate) async fn listen(
         at: &Addr,
-        tls: Option<Tls>,
-        cluster: String,
-        auth: Option<Auth>,
-        only: Option<HttpOnly>,
+        protection: Protection,
         connections: Option<usize>,
     ) -> Result<Self, StartError> {
         let failed = |source| StartError::Http { addr: at.clone(), source };
@@ -100,7 +93,8 @@ impl Server {
         SockRef::from(&listener).listen(BACKLOG).map_err(failed)?;
         let addr = listener.local_addr().map_err(failed)?;
 
-        let site = Arc::new(Site::new(addr, tls, cluster, auth, only));
+        let Protection { auth, only, .. } = protection;
+        let site = Arc::new(Site::new(addr, protection));
         let is_unprotected =
             site.tls.is_none() && matches!(site.access_without_tls(), Access::Unprotected);
         if is_unprotected && auth.is_some_and(|auth| !auth.is_behind_proxy) {
@@ -330,8 +324,7 @@ mod tests {
 
     /// Sends this and nothing more, and returns what is answered until the server closes the connection.
     async fn ask(request: &str) -> String {
-        let site =
-            Arc::new(Site::new(([127, 0, 0, 1], 1).into(), None, "dchan".into(), None, None));
+        let site = Arc::new(Site::new(([127, 0, 0, 1], 1).into(), Protection::default()));
         let (mut client, server) = duplex(1 << 20);
         let mut connections = Connections::new(None);
         connections.add(|connection| answer_requests(site, server, Access::Machine, connection));
@@ -346,7 +339,7 @@ mod tests {
     #[tokio::test]
     async fn a_burst_of_connections_waits_for_a_busy_server() {
         let at = "127.0.0.1:0".parse().unwrap();
-        let server = Server::listen(&at, None, "test".into(), None, None, None).await.unwrap();
+        let server = Server::listen(&at, Protection::default(), None).await.unwrap();
         let most = std::fs::read_to_string("/proc/sys/net/core/somaxconn").unwrap();
         let most: usize = most.trim().parse().unwrap();
 

@@ -8,7 +8,7 @@ use dchan_report::internal::CommandReport;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::{Auth, HttpOnly, api::Api, events::Events, guard::Access, snapshots::Snapshots};
+use super::{Auth, HttpOnly, Token, api::Api, events::Events, guard::Access, snapshots::Snapshots};
 use crate::overview::Overview;
 
 /// How long the text with the metrics is cached. Many clients that ask and do not read then share a few texts, and cost
@@ -26,6 +26,20 @@ dchan_ready 0
 dchan_quorum 0
 ";
 
+/// What decides who may use which routes of a server.
+#[derive(Debug, Default)]
+pub(crate) struct Protection {
+    /// The certificates of the node, if it has any.
+    pub(crate) tls: Option<Tls>,
+    /// The name of the node's cluster.
+    pub(crate) cluster: String,
+    /// Without this, the API is off. Its token also opens the dashboard.
+    pub(crate) auth: Option<Auth>,
+    /// A token that opens only the dashboard, for a server without the API.
+    pub(crate) page_token: Option<Token>,
+    pub(crate) only: Option<HttpOnly>,
+}
+
 /// All that the server needs to answer a request. The routes are in `answers`.
 #[derive(Debug)]
 pub(super) struct Site {
@@ -35,6 +49,8 @@ pub(super) struct Site {
     pub(super) tls: Option<Tls>,
     /// The name of the node's cluster.
     pub(super) cluster: String,
+    /// What the dashboard asks for on plain HTTP.
+    page_token: Option<Token>,
     /// Empty while the node is starting.
     attached: OnceLock<AttachedNode>,
     /// The cached text of the metrics, and when it was made.
@@ -62,17 +78,13 @@ pub(super) struct ProbedHealth {
 
 impl Site {
     /// Creates the site of a server that listens on `addr`.
-    pub(super) fn new(
-        addr: SocketAddr,
-        tls: Option<Tls>,
-        cluster: String,
-        auth: Option<Auth>,
-        only: Option<HttpOnly>,
-    ) -> Self {
+    pub(super) fn new(addr: SocketAddr, protection: Protection) -> Self {
+        let Protection { tls, cluster, auth, page_token, only } = protection;
         Self {
             is_loopback: addr.ip().to_canonical().is_loopback(),
             tls,
             cluster,
+            page_token: auth.map(|auth| auth.token).or(page_token),
             attached: OnceLock::new(),
             metrics: Mutex::new(None),
             events: Events::default(),
@@ -91,10 +103,14 @@ impl Site {
 
     /// What is known of a client that connects without TLS.
     pub(super) fn access_without_tls(&self) -> Access {
-        if self.is_loopback {
-            Access::Machine
-        } else {
-            Access::Unprotected
+        if !self.is_loopback {
+            return Access::Unprotected;
+        }
+
+        match self.page_token {
+            Some(token) => Access::MachineWithToken(token),
+            None if self.tls.is_some() => Access::MachineWithoutProof,
+            None => Access::Machine,
         }
     }
 

@@ -4,12 +4,14 @@ use std::{
     fs::{self, File},
     io::{BufRead, BufReader, Write},
     net::TcpStream,
+    path::Path,
     process::Stdio,
 };
 
 use serde_json::Value;
 
 use crate::cli::{
+    certs::Authority,
     process::{Cluster, PATIENCE, free_addresses, until},
     replicated::{ok, work},
 };
@@ -36,9 +38,7 @@ fn a_page_shows_all_nodes_but_its_own() {
     let cluster = Cluster::start();
     let to = cluster.path("address");
     let mut web = cluster.run(&["web"], Stdio::null(), File::create(&to).unwrap().into());
-    until("the address", || fs::read_to_string(&to).unwrap().ends_with("/\n"));
-    let address = fs::read_to_string(&to).unwrap();
-    let at = address.strip_prefix("http://").unwrap().trim_end_matches("/\n");
+    let at = &printed_address(&to);
     assert_eq!(get(at, "/").next().unwrap(), "HTTP/1.1 200 OK");
     let events =
         get(at, "/events").filter_map(|line| line.strip_prefix("data: ").map(str::to_owned));
@@ -54,6 +54,55 @@ fn a_page_shows_all_nodes_but_its_own() {
     assert_eq!(names, [&cluster.founder]);
     web.signal("-TERM");
     web.ends_with(0);
+}
+
+fn status(at: &str, path: &str, token: Option<&str>) -> String {
+    let header = token.map(|token| format!("authorization: Bearer {token}\r\n"));
+    let line = get_with(at, path, &header.unwrap_or_default()).next().unwrap();
+    line.split(' ').nth(1).unwrap().into()
+}
+
+/// Waits for the address that `dchan web` prints, and returns it without its scheme and its path.
+fn printed_address(file: &Path) -> String {
+    until("the address", || fs::read_to_string(file).unwrap().ends_with("/\n"));
+    let address = fs::read_to_string(file).unwrap();
+    address.strip_prefix("http://").unwrap().trim_end_matches("/\n").into()
+}
+
+#[test]
+fn with_certificates_the_address_has_a_new_token_that_opens_only_the_page() {
+    let authority = Authority::new();
+    let cluster = Cluster::start_with(authority.options(&["127.0.0.1"]));
+
+    let mut tokens = Vec::new();
+    for name in ["first", "second"] {
+        let to = cluster.path(name);
+        let web = cluster.run(&["web"], Stdio::null(), File::create(&to).unwrap().into());
+        let address = printed_address(&to);
+        let (token, at) = address.strip_prefix("dchan:").unwrap().split_once('@').unwrap();
+
+        assert_eq!(status(at, "/snapshot", None), "401");
+        assert_eq!(status(at, "/snapshot", Some(token)), "200");
+        assert_eq!(status(at, "/openapi.json", Some(token)), "404");
+        assert!(!web.stderr().contains(token));
+        tokens.push(token.to_owned());
+    }
+    assert_ne!(tokens[0], tokens[1]);
+}
+
+#[test]
+fn the_token_of_the_environment_is_asked_for_and_not_printed() {
+    let cluster = Cluster::start();
+    let to = cluster.path("address");
+    let mut program = cluster.program();
+    program.args(["web", "--cluster", "test", "--peers", &cluster.founder]);
+    program.env("DCHAN_HTTP_TOKEN", TOKEN);
+    let _web = cluster.spawn_with(&mut program, Stdio::null(), File::create(&to).unwrap().into());
+
+    let at = printed_address(&to);
+    assert_eq!(status(&at, "/snapshot", None), "401");
+    assert_eq!(status(&at, "/snapshot", Some(TOKEN)), "200");
+    assert_eq!(status(&at, "/openapi.json", Some(TOKEN)), "404");
 }
 
 #[test]
@@ -131,9 +180,7 @@ fn http_only_restricts_a_server_and_warns_without_one() {
 
     let to = cluster.path("address");
     let _web = start(&["web", "--http-only", "read"], "", File::create(&to).unwrap().into());
-    until("the address", || fs::read_to_string(&to).unwrap().ends_with("/\n"));
-    let address = fs::read_to_string(&to).unwrap();
-    let at = address.strip_prefix("http://").unwrap().trim_end_matches("/\n");
+    let at = &printed_address(&to);
     assert!(get(at, "/").any(|line| line.contains(r#"class="read-only""#)));
 }
 

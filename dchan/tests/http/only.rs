@@ -5,7 +5,7 @@ use dchan_test_support::until;
 use serde_json::Value;
 use tokio::task::block_in_place;
 
-use crate::http::client::{get, read_head, send};
+use crate::http::client::{ask, read_head, send};
 
 const DESCRIPTION: &str = include_str!("../../src/http/api/openapi.json");
 const HEADERS: [&str; 3] =
@@ -87,7 +87,7 @@ async fn assert_open(only: HttpOnly, open: &[&str]) -> (usize, String) {
 
     assert!(!queue.is_paused().await.unwrap());
     let waiting = queue.counts().await.unwrap().waiting;
-    let page = block_in_place(|| get(at, "/"));
+    let page = block_in_place(|| ask(at, "GET /", &HEADERS, ""));
     node.shutdown().await.unwrap();
     (waiting, page.text().into())
 }

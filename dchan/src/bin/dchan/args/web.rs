@@ -9,8 +9,9 @@ use super::{NodeArgs, limit::Limit, variables::Unwrapped};
 pub(crate) struct PlainNodeArgs {
     /// Serve HTTP on this address: /live and /ready for health probes, /metrics for Prometheus, and the dashboard at /
     ///
-    /// On a non-loopback address, the dashboard requires HTTPS and a client certificate from the cluster's CA.
-    /// With DCHAN_HTTP_TOKEN in the environment, it also serves the API that /openapi.json describes.
+    /// With DCHAN_HTTP_TOKEN in the environment, it also serves the API that /openapi.json describes. The dashboard
+    /// requires HTTPS and a client certificate from the cluster's CA, or that token on a loopback address. It is open on
+    /// loopback only if the node has neither a token nor certificates.
     #[arg(long, env = "DCHAN_HTTP", value_name = "HOST:PORT", value_parser = super::addr::trimmed)]
     pub(crate) http: Option<Addr>,
     /// The memory that this founder may use, such as 2GiB or 500MB, or `none` [default: the limit of its container or
@@ -32,9 +33,10 @@ pub(crate) struct PlainNodeArgs {
 pub(crate) struct HttpArgs {
     /// Serve HTTP on this address: /live and /ready for health probes, /metrics for Prometheus, and the dashboard at /
     ///
-    /// On a non-loopback address, the dashboard requires HTTPS and a client certificate from the cluster's CA. Unlike
-    /// `dchan node`, this command takes the address only from this option, and not from the environment.
-    /// With DCHAN_HTTP_TOKEN in the environment, it also serves the API that /openapi.json describes.
+    /// With DCHAN_HTTP_TOKEN in the environment, it also serves the API that /openapi.json describes. The dashboard
+    /// requires HTTPS and a client certificate from the cluster's CA, or that token on a loopback address. It is open on
+    /// loopback only if the node has neither a token nor certificates. Unlike `dchan node`, this command takes the address
+    /// only from this option, and not from the environment.
     #[arg(id = "http", long = "http", value_name = "HOST:PORT", value_parser = super::addr::trimmed)]
     pub(crate) addr: Option<Addr>,
     #[command(flatten)]
@@ -43,7 +45,7 @@ pub(crate) struct HttpArgs {
 
 #[derive(Clone, Copy, Debug, clap::Args)]
 pub(crate) struct ProxyArgs {
-    /// A proxy terminates TLS in front of --http: accept plain HTTP for the API, and require the token for the dashboard
+    /// A proxy terminates TLS in front of --http: accept plain HTTP with the token on any address, for the API and the dashboard
     #[arg(long, requires = "http")]
     pub(crate) http_behind_proxy: bool,
     /// How many requests --http serves at a time; further ones get 503 [default: 4096, or a quarter of the limit of open files]
