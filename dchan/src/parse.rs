@@ -132,20 +132,6 @@ pub fn job_id(text: &str) -> Result<JobId, &'static str> {
     crate::hex_id::parse(text)
 }
 
-/// Returns a warning if a key or an id is what programs write for a value that was never set. `name` is its option.
-pub fn unset_key_warning(name: &str, key: &str) -> Option<String> {
-    const UNSET: [&str; 7] =
-        ["null", "undefined", "None", "nil", "<nil>", "[object Object]", "\"\""];
-
-    let is_blank = !key.is_empty() && key.trim().is_empty();
-    if !is_blank && !UNSET.contains(&key) && job_id(key) != Ok(JobId(0)) {
-        return None;
-    }
-    Some(format!(
-        "{name} is {key:?}, which looks like a value that was never set: different jobs with it are duplicates of each other"
-    ))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

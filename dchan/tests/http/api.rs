@@ -543,7 +543,7 @@ async fn a_listener_outlasts_idle_connections_and_further_requests_are_told_to_w
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn usual_forms_are_accepted_and_doubtful_ones_get_a_warning() {
+async fn usual_forms_are_accepted() {
     let served = Served::start().await;
     let (status, pushed) =
         served.json("POST /queues/q/jobs/?after=PT5M&unique=k&replace=True", "1");
@@ -551,10 +551,6 @@ async fn usual_forms_are_accepted_and_doubtful_ones_get_a_warning() {
     let request = format!("HEAD /queues/q/jobs/{}", pushed["id"].as_str().unwrap());
     let head = block_in_place(|| read_head(&mut send(served.at, &request, &[HOST, BEARER], "")));
     assert_eq!(head.status, 200);
-    for (query, warning) in [("unique=", "is empty"), ("after=1h&expires-after=1m", "never runs")] {
-        let pushed = served.json(&format!("POST /queues/q/jobs?{query}"), "1").1;
-        assert!(pushed["warning"].as_str().unwrap().contains(warning), "{pushed}");
-    }
     let keyed =
         served.ask("POST /channels/c/broadcast", &[BEARER, JSON, "idempotency-key: a"], "1");
     assert!(keyed.header("dchan-warning").unwrap().contains("has no effect"));
@@ -562,6 +558,92 @@ async fn usual_forms_are_accepted_and_doubtful_ones_get_a_warning() {
     assert_refused(parsed(&zipped), 415, "gzip");
     // This client sends the whole body before it reads.
     assert_refused(served.json("POST /queues/q/jobs", &"1".repeat(32 << 20)), 413, "more than");
+    served.node.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn input_that_would_lose_or_change_a_job_is_refused() {
+    let served = Served::start().await;
+    let queue = served.node.jobs::<Value>("q").subscribe("t").await.unwrap();
+    let nil = Uuid::nil();
+
+    for (request, status, detail) in [
+        ("POST /queues/q/jobs?unique=", 400, "`unique`"),
+        ("POST /queues/q/jobs?unique=%20", 400, "`unique`"),
+        ("POST /queues/q/jobs?unique=null", 400, "`unique`"),
+        (&format!("POST /queues/q/jobs?id={nil}"), 400, "`id`"),
+        (&format!("POST /queues/q/jobs?batch={nil}"), 400, "`batch`"),
+        (&format!("POST /topics/t?id={nil}"), 400, "`id`"),
+        ("POST /queues/q/jobs?after=1h&expires-after=1m", 422, "expire"),
+        ("POST /queues/q/jobs?at=2100-01-01T00:00:00Z&expires-after=1m", 422, "expire"),
+        ("POST /topics/t?after=1h&expires-after=1m", 422, "expire"),
+    ] {
+        assert_refused(served.json(request, "1"), status, detail);
+    }
+    for request in ["POST /queues/q/jobs", "POST /topics/t"] {
+        let answer = served.ask(request, &[BEARER, JSON, "idempotency-key: undefined"], "1");
+        assert_refused(parsed(&answer), 400, "`Idempotency-Key`");
+    }
+    for request in ["POST /queues/q/jobs", "POST /topics/t", "POST /channels/c", "POST /calls/s"] {
+        assert_refused(served.json(request, r#"{"wei": 25000000000000000001}"#), 400, "integer");
+    }
+
+    assert_eq!(queue.counts().await.unwrap(), dchan::JobCounts::default());
+    served.node.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_chosen_id_stays_taken_after_its_job_is_done_unless_the_request_says_otherwise() {
+    let served = Served::start().await;
+    let queue = served.node.jobs::<u8>("q").subscribe("t").await.unwrap();
+    let mut worker = served.node.worker::<u8>("q").await.unwrap();
+
+    for (number, path, options, again) in [
+        (1, "queues/q/jobs", "", 200),
+        (2, "topics/t", "", 200),
+        (3, "queues/q/jobs", "&remember=0", 201),
+    ] {
+        let id = dchan::JobId(number);
+        let request = format!("POST /{path}?id={id}{options}");
+        assert_eq!(served.json(&request, "1").0, 201);
+        soon("the job", worker.recv()).await.unwrap().unwrap().done();
+        queue.outcome(id).await.unwrap();
+        assert_eq!(served.json(&request, "1").0, again, "{request}");
+    }
+    served.node.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_failed_job_holds_neither_its_key_nor_room() {
+    let served = Served::start().await;
+    let queue = served.node.jobs::<u8>("q").at_most(1).await.unwrap();
+    let mut worker = served.node.worker::<u8>("q").await.unwrap();
+    let id = dchan::JobId(1);
+
+    assert_eq!(served.json(&format!("POST /queues/q/jobs?unique=k&id={id}"), "1").0, 201);
+    soon("the job", worker.recv()).await.unwrap().unwrap().refuse("no");
+    queue.outcome(id).await.unwrap();
+
+    let (status, known) = served.json(&format!("POST /queues/q/jobs?id={id}"), "1");
+    assert!(status == 200 && known["warning"].as_str().unwrap().contains("has failed"), "{known}");
+    assert_eq!(served.json("POST /queues/q/jobs?unique=k", "2").0, 201);
+    served.node.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_follow_up_fails_after_an_incomplete_batch_unless_it_is_told_to_run() {
+    let served = Served::start().await;
+    for (number, option, state) in [(1, "", "failed"), (2, "&even-if-incomplete", "waiting")] {
+        let batch = dchan::JobId(number);
+        let path_of = |pushed: Value| format!("/queues/q/jobs/{}", pushed["id"].as_str().unwrap());
+        let member = path_of(served.json(&format!("POST /queues/q/jobs?batch={batch}"), "1").1);
+        let close = format!("POST /queues/q/jobs?after-batch={batch}{option}");
+        let follow_up = path_of(served.json(&close, "2").1);
+
+        assert_eq!(served.json(&format!("DELETE {member}"), "").0, 200);
+        assert_eq!(served.json(&format!("GET {follow_up}"), "").1["state"], state);
+    }
+    assert_eq!(served.json("POST /queues/q/jobs?even-if-incomplete", "1").0, 422);
     served.node.shutdown().await.unwrap();
 }
 

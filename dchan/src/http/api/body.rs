@@ -40,7 +40,7 @@ impl JsonBody {
             .map_err(|(status, why)| Problem::new(status, why))?;
 
         // This only validates the text. It is parsed again when it is serialized.
-        Json::read(&body).map_err(|why| Problem::invalid(format!("the body is no JSON: {why}")))?;
+        Json::read(&body).map_err(|why| Problem::invalid(format!("the body {why}")))?;
         Ok(Self(body))
     }
 }

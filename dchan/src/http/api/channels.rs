@@ -38,6 +38,7 @@ pub(super) async fn send(
     let within = params.timeout()?;
     params.finish()?;
 
+    // The client still has the message, and had better learn at once that no receiver can decode it.
     let sender = node.sender(name.as_str()).await?;
     let deadline = Instant::now() + within;
     let sending = async {

@@ -31,13 +31,6 @@ impl Params {
         Ok(Self { rest, known: Vec::new() })
     }
 
-    /// Returns the text of a parameter without taking it.
-    #[cfg(feature = "queue")]
-    pub(crate) fn peek(&self, name: &str) -> Option<&str> {
-        let (_, value) = self.rest.iter().find(|(key, _)| key == name)?;
-        Some(value)
-    }
-
     /// Takes a parameter that may occur once.
     pub(crate) fn take<T, E: Display>(
         &mut self,

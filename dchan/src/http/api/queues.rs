@@ -10,7 +10,7 @@ use dchan_core::{JobId, Namespace};
 use dchan_jobs::{
     JobEnd, JobState, JobStatus, OpenJobs, OpenQueueError, Priority, PushError, PushOutcome,
     QueueStatus, ReplicatedPush, ReplicatedQueue,
-    internal::{Client, ClientError, Replicated, delay_until, push_warnings},
+    internal::{Client, ClientError, Replicated, check_id, check_key},
 };
 use hyper::{HeaderMap, Method, StatusCode};
 use serde_json::json;
@@ -19,7 +19,7 @@ use tokio::time::{Instant, timeout};
 use super::{Backend, IDEMPOTENCY_KEY, JsonBody, Params, Problem, json};
 use crate::{
     http::answers::Answer,
-    parse::{backoff, delay, duration, job_id, positive, rate, timestamp, unset_key_warning},
+    parse::{backoff, delay, duration, job_id, positive, rate, timestamp},
 };
 
 /// How long an idempotency key stays taken after its job is over, unless the request has `remember`.
@@ -96,52 +96,40 @@ pub(super) async fn push(
     job: JsonBody,
 ) -> Result<Answer, Problem> {
     let mut key_id = id_of_key(&name, headers)?;
-    let mut warnings = key_warnings(&params, headers);
     let queues = queues(backend)?;
 
     let queue = ReplicatedQueue::new(name, backend.node.clone(), queues);
     let mut push = queue.push(job);
-    if let Some(batch) = params.take("batch", job_id)? {
+    if let Some(batch) = params.take("batch", set_id)? {
         push = push.batch(batch);
     }
-    if let Some(batch) = params.take("after-batch", job_id)? {
+    if let Some(batch) = params.take("after-batch", set_id)? {
         push = push.after_batch(batch);
         // A follow-up takes no id. It needs none to be safe to repeat, because a batch has only one.
         key_id = None;
     }
-    if let Some((id, remember)) = take_id(&mut params, key_id)? {
-        push = push.id(id).remember(remember);
+    if params.flag("even-if-incomplete")? {
+        push = push.even_if_incomplete();
     }
-    let (push, option_warnings) = with_options(push, params)?;
-    warnings.extend(option_warnings.into_iter().map(String::from));
-
-    let outcome = push.await?;
-    if matches!(outcome, PushOutcome::Known { state: Some(JobState::Failed), .. }) {
-        warnings.push(
-            "the job with this key or id has failed, so nothing runs until it is retried or discarded".into(),
-        );
+    if let Some(ChosenId { id, remember }) = take_id(&mut params, key_id)? {
+        push = push.id(id);
+        if let Some(time) = remember {
+            push = push.remember(time);
+        }
     }
-    Ok(push_answer(outcome, &warnings))
-}
 
-/// Returns a warning for each key or id of a request that its client seems to have left unset.
-pub(super) fn key_warnings(params: &Params, headers: &HeaderMap) -> Vec<String> {
-    let keys = [
-        ("`Idempotency-Key`", headers.get(IDEMPOTENCY_KEY).and_then(|key| key.to_str().ok())),
-        ("`id`", params.peek("id")),
-        ("`unique`", params.peek("unique")),
-    ];
-    keys.into_iter()
-        .filter_map(|(name, key)| unset_key_warning(name, key?))
-        .collect()
+    let outcome = with_options(push, params)?.await?;
+    Ok(push_answer(outcome))
 }
 
 /// Returns the response to a push. Its status tells whether a job was added.
-pub(super) fn push_answer(outcome: PushOutcome, warnings: &[String]) -> Answer {
+pub(super) fn push_answer(outcome: PushOutcome) -> Answer {
     let is_added = matches!(outcome, PushOutcome::Added(_));
     let mut body = json!({"id": outcome.id().to_string(), "added": is_added});
-    if !warnings.is_empty() {
-        body["warning"] = warnings.join("; ").into();
+    if matches!(outcome, PushOutcome::Known { state: Some(JobState::Failed), .. }) {
+        body["warning"] =
+            "the job with this id has failed, so nothing runs until it is retried or discarded"
+                .into();
     }
 
     let status = if is_added { StatusCode::CREATED } else { StatusCode::OK };
@@ -158,6 +146,8 @@ pub(super) fn id_of_key(queue: &Namespace, headers: &HeaderMap) -> Result<Option
     if key.is_empty() || keys.next().is_some() {
         return Err(Problem::invalid("expected one `Idempotency-Key` that is not empty"));
     }
+    check_key("`Idempotency-Key`", &String::from_utf8_lossy(key.as_bytes()))
+        .map_err(Problem::invalid)?;
 
     // A header cannot contain a newline, so different pairs of a key and a queue give different bytes.
     let material = [key.as_bytes(), b"\n", queue.as_str().as_bytes()].concat();
@@ -166,21 +156,29 @@ pub(super) fn id_of_key(queue: &Namespace, headers: &HeaderMap) -> Result<Option
     Ok(Some(JobId(u128::from_be_bytes(id))))
 }
 
-/// Takes the parameters `id` and `remember`, which is how long the id stays taken after its job is over. `key_id` is
-/// the id that was derived from an `Idempotency-Key`.
+/// The id that a request has chosen for its job.
+pub(super) struct ChosenId {
+    pub(super) id: JobId,
+    /// How long the id stays taken after its job is over. `None` leaves that to the queue.
+    pub(super) remember: Option<Duration>,
+}
+
+/// Takes the parameters `id` and `remember`. `key_id` is the id that was derived from an `Idempotency-Key`.
 pub(super) fn take_id(
     params: &mut Params,
     key_id: Option<JobId>,
-) -> Result<Option<(JobId, Duration)>, Problem> {
-    let given_id = params.take("id", job_id)?;
+) -> Result<Option<ChosenId>, Problem> {
+    let given_id = params.take("id", set_id)?;
     let remember = params.take("remember", delay)?;
 
     match (given_id, key_id, remember) {
         (Some(_), Some(_), _) => {
             Err(Problem::invalid("expected `id` or `Idempotency-Key`, not both"))
         }
-        (Some(id), None, time) => Ok(Some((id, time.unwrap_or_default()))),
-        (None, Some(id), time) => Ok(Some((id, time.unwrap_or(REMEMBER_KEYS)))),
+        (Some(id), None, _) => Ok(Some(ChosenId { id, remember })),
+        (None, Some(id), _) => {
+            Ok(Some(ChosenId { id, remember: remember.or(Some(REMEMBER_KEYS)) }))
+        }
         (None, None, Some(_)) => Err(Problem::invalid(
             "`remember` needs `id` or `Idempotency-Key`, and no `after-batch`",
         )),
@@ -188,26 +186,20 @@ pub(super) fn take_id(
     }
 }
 
-/// Applies all remaining parameters of a push, and fails if one is unknown. Also returns warnings about options that
-/// are valid but probably not meant.
+/// Applies all remaining parameters of a push, and fails if one is unknown.
 fn with_options(
     mut push: ReplicatedPush<JsonBody>,
     mut params: Params,
-) -> Result<(ReplicatedPush<JsonBody>, Vec<&'static str>), Problem> {
+) -> Result<ReplicatedPush<JsonBody>, Problem> {
     push = push.headers(params.headers()?);
 
-    // The warnings depend on these options together.
     let after = params.take("after", delay)?;
-    let expiry = params.take("expires-after", duration)?;
-    let unique = params.take("unique", any_text)?;
     // In a query, the `+` of an offset stands for a space unless it is encoded.
     let at = params
         .take("at", |text| timestamp(text).map_err(|why| format!("{why}. Write + as %2B")))?;
     if at.is_some() && after.is_some() {
         return Err(Problem::invalid("expected `at` or `after`, not both"));
     }
-    let due_in = after.or(at.map(delay_until)).unwrap_or_default();
-    let warnings = push_warnings(unique.as_deref(), due_in, expiry).collect();
 
     if let Some(time) = at {
         push = push.at(time);
@@ -221,7 +213,7 @@ fn with_options(
     if let Some(time) = after {
         push = push.after(time);
     }
-    if let Some(time) = expiry {
+    if let Some(time) = params.take("expires-after", duration)? {
         push = push.expires_after(time);
     }
     if let Some(priority) = params.take("priority", parse_priority)? {
@@ -230,7 +222,7 @@ fn with_options(
     if let Some(group) = params.take("group", any_text)? {
         push = push.group(group);
     }
-    if let Some(key) = unique {
+    if let Some(key) = params.take("unique", set_key)? {
         push = push.unique(key);
     }
     if params.flag("replace")? {
@@ -241,7 +233,20 @@ fn with_options(
     }
     params.finish()?;
 
-    Ok((push, warnings))
+    Ok(push)
+}
+
+/// Parses an id, and refuses the one that programs write for a value that was never set.
+fn set_id(text: &str) -> Result<JobId, String> {
+    let id = job_id(text)?;
+    check_id("it", id)?;
+    Ok(id)
+}
+
+/// Like [`set_id`], for a unique key.
+fn set_key(text: &str) -> Result<String, String> {
+    check_key("it", text)?;
+    Ok(text.into())
 }
 
 /// The parser of a parameter that may have any value.
@@ -381,9 +386,11 @@ impl From<ClientError> for Problem {
             ClientError::NoQuorum(_) | ClientError::Full(_) | ClientError::AtBound(_) => {
                 Self::unavailable(error)
             }
-            ClientError::Unable(_) | ClientError::TooLarge { .. } | ClientError::Refused(_) => {
-                Self::refused(error)
-            }
+            ClientError::Unable(_)
+            | ClientError::TooLarge { .. }
+            | ClientError::Refused(_)
+            | ClientError::MixedDelays
+            | ClientError::Skipped => Self::refused(error),
         }
     }
 }

@@ -46,7 +46,7 @@ pub(super) async fn answer(
             Ok(json(StatusCode::OK, &json!({"paused": is_paused})))
         }
         ScheduleRoute::Run => match client.run_schedule(queue, &name).await? {
-            Some(outcome) => Ok(push_answer(outcome, &[])),
+            Some(outcome) => Ok(push_answer(outcome)),
             None => Err(no_such_schedule()),
         },
     }
