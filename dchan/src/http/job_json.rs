@@ -43,6 +43,7 @@ pub(super) async fn describe_views(node: &Node, views: &[JobView]) -> Vec<Value>
 pub(super) fn describe_view(view: &JobView) -> Value {
     let mut job = describe(&view.job);
     job["number"] = view.job.number.to_string().into();
+    job["cause"] = json!(view.job.cause);
     job["max_attempts"] = view.max_attempts.into();
     job["runtime"] = view.runtime.map(|time| time.as_secs_f64()).into();
     job["failed_ago"] = view.failed_ago.map(|time| time.as_secs_f64()).into();

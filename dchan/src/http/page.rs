@@ -24,6 +24,7 @@ const SCRIPT: &str = concat!(
     include_str!("page/addresses.js"),
     include_str!("page/server.js"),
     include_str!("page/snapshot.js"),
+    include_str!("page/clicks.js"),
     include_str!("page/actions.js"),
     include_str!("page/widgets.js"),
     include_str!("page/charts.js"),

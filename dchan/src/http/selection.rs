@@ -88,7 +88,8 @@ pub(super) async fn look_up(client: &Client, mut params: Params) -> Result<Value
     Ok(step)
 }
 
-/// Changes the next matches. The first step needs the `start` of a count as `from`, and its result as `most`.
+/// Changes the next matches. The first step needs the `start` of a count as `from`, and its result as `most`. No job is
+/// changed that the count has not had.
 pub(super) async fn change(client: &Client, request: Parts) -> Answer {
     match try_change(client, request).await {
         Ok(step) => json(StatusCode::OK, &step),
@@ -169,7 +170,11 @@ fn describe_step(scan: &Scan<'_>) -> Value {
 
     let mut follow_ups = Vec::new();
     for job in &progress.follow_ups {
-        follow_ups.push(json!({"channel": job.queue.as_str(), "id": job.id.to_string()}));
+        follow_ups.push(json!({
+            "channel": job.queue.as_str(),
+            "id": job.id.to_string(),
+            "even_if_incomplete": job.even_if_incomplete,
+        }));
     }
 
     json!({

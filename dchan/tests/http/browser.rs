@@ -28,6 +28,13 @@ const FLAGS: [&str; 7] = [
     "--disable-sync",
 ];
 
+/// A place in the window, in CSS pixels.
+#[derive(Clone, Copy)]
+pub(crate) struct Place {
+    x: f64,
+    y: f64,
+}
+
 /// A browser with one page. Dropped, it ends.
 pub(crate) struct Browser {
     _driver: Process,
@@ -132,6 +139,37 @@ impl Browser {
             "actions",
             &json!({ "actions": [{ "type": "key", "id": "keyboard", "actions": keys }] }),
         );
+    }
+
+    /// Moves the mouse to the middle of an element, which is given as an expression. Returns that place.
+    pub(crate) fn point_at(&self, element: &str) -> Place {
+        let middle = self.run(&format!(
+            "const box = {element}.getBoundingClientRect(); return [box.x + box.width / 2, box.y + box.height / 2]"
+        ));
+        let place = Place { x: middle[0].as_f64().unwrap(), y: middle[1].as_f64().unwrap() };
+
+        let event = json!({ "type": "mouseMoved", "x": place.x, "y": place.y });
+        self.devtools("Input.dispatchMouseEvent", &event);
+        place
+    }
+
+    /// Clicks without moving the mouse. `count` is 2 for the second click of a double click, however long that has taken.
+    pub(crate) fn click(&self, Place { x, y }: Place, count: u32) {
+        for kind in ["mousePressed", "mouseReleased"] {
+            let event =
+                json!({ "type": kind, "x": x, "y": y, "button": "left", "clickCount": count });
+            self.devtools("Input.dispatchMouseEvent", &event);
+        }
+    }
+
+    /// Lets the time pass within which the page takes a further click for a part of the last one.
+    pub(crate) fn outwait_double_click(&self) {
+        self.value("new Promise((done) => setTimeout(done, DOUBLE_CLICK_MILLIS + 1))");
+    }
+
+    /// Puts a text into the field that has the focus, as pasting does.
+    pub(crate) fn paste(&self, text: &str) {
+        self.devtools("Input.insertText", &json!({ "text": text }));
     }
 
     /// Sets the size of the window, and whether the user likes it dark.

@@ -4,10 +4,12 @@ mod api;
 mod browser;
 #[cfg(unix)]
 mod chat;
+mod clicks;
 mod client;
 mod dashboard;
 mod guards;
 mod limits;
+mod lists;
 mod only;
 mod page;
 mod picture;
@@ -17,3 +19,4 @@ mod replica_probe;
 mod secure;
 mod selection;
 mod subjects;
+mod token;

@@ -134,6 +134,7 @@ impl State {
                 channel.paused = action.act == Act::Pause;
                 "Changed."
             }
+            Act::RunSchedule => "Job added.",
             _ => {
                 let is_meant = |id: &str| action.id.as_deref().is_none_or(|one| one == id);
                 reasons

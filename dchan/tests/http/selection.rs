@@ -66,12 +66,12 @@ async fn each_condition_limits_a_search() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_change_takes_no_more_jobs_than_were_counted() {
+async fn a_job_that_is_delayed_later_does_not_take_the_place_of_a_counted_one() {
     let (cluster, queue, dashboard) = start().await;
     let mut worker = cluster.node(1).worker::<String>("q").await.unwrap();
     let id = queue.push("delayed afterwards".into()).await.unwrap().id();
     let running = next(&mut worker).await;
-    queue.push("counted".into()).after(DAY).await.unwrap();
+    let counted = queue.push("counted".into()).after(DAY).await.unwrap().id();
     let params = count(&dashboard, "state=delayed", "cancel").await;
 
     running.snooze(DAY);
@@ -81,7 +81,8 @@ async fn a_change_takes_no_more_jobs_than_were_counted() {
     };
     Wait::at_most(DAY).until_async("it has snoozed", is_delayed).await;
     assert_eq!(change(&dashboard.with_actions(), &params, JSON).await.1["changed"], 1);
-    assert_eq!(queue.counts().await.unwrap().delayed, 1);
+    assert_eq!(queue.state(counted).await.unwrap(), JobStatus::Cancelled);
+    assert_eq!(queue.state(id).await.unwrap(), JobStatus::Delayed);
 }
 
 #[tokio::test(start_paused = true)]
@@ -126,6 +127,26 @@ async fn a_job_that_begins_or_fails_later_does_not_take_the_place_of_a_counted_o
     assert_eq!(change(&dashboard, &idle, JSON).await.1["changed"], 1);
     assert_eq!(queue.state(second).await.unwrap(), JobStatus::Failed);
     assert_eq!(queue.state(third).await.unwrap(), JobStatus::Cancelled);
+}
+
+#[tokio::test(start_paused = true)]
+async fn retries_and_scheduled_jobs_are_not_run_together() {
+    let (cluster, queue, dashboard) = start().await;
+    let dashboard = dashboard.with_actions();
+    let scheduled = queue.push("next month".into()).after(30 * DAY).await.unwrap().id();
+    queue.push("retry".into()).retry_after(DAY..=DAY).await.unwrap();
+    let mut worker = cluster.node(1).worker::<String>("q").await.unwrap();
+    next(&mut worker).await.fail("timeout");
+    let has_failed = async || queue.counts().await.unwrap().delayed == 2;
+    Wait::at_most(PATIENCE).until_async("it has failed", has_failed).await;
+
+    let both = count(&dashboard, "state=delayed", "run-now").await;
+    let (_, step) = change(&dashboard, &both, JSON).await;
+    assert!(step["error"].is_string() && step["changed"] == 0, "{step}");
+
+    let retries = count(&dashboard, "retrying=true", "run-now").await;
+    assert_eq!(change(&dashboard, &retries, JSON).await.1["changed"], 1);
+    assert_eq!(queue.state(scheduled).await.unwrap(), JobStatus::Delayed);
 }
 
 async fn next(worker: &mut Worker<String>) -> Job<String> {
@@ -239,6 +260,7 @@ async fn a_match_stays_text_and_its_follow_up_is_named(browser: &Browser, node: 
     browser.until(&format!("stops().some((one) => one.hash === address('node/{}'))", node.addr()));
     click(browser, "Cancel all…");
     browser.until(&format!("find('#proposal a')?.hash === '#job/r?id={follow_up}'"));
+    browser.shows("It leaves a batch incomplete, and so fails the follow-up");
     browser.assert_sound();
 
     // JSON has escaped this text, and the excerpt ends within it.
@@ -261,7 +283,13 @@ async fn retries_are_counted_and_run_apart(browser: &Browser, node: &Node) {
     go(browser, "jobs/s?state=delayed");
     click(browser, "Run all now…");
     browser.shows("1 job to be retried, and 2 jobs pushed or snoozed for later");
+    let choices = "[...find('#proposal .buttons').children].map((one) => one.textContent)";
+    assert_eq!(
+        browser.value(choices),
+        json!(["Back", "Only the retries…", "Only the scheduled jobs…"])
+    );
     click(browser, "Only the retries…");
+    browser.outwait_double_click();
     click(browser, "Run 1 job now");
     browser.shows("1 job made ready.");
     assert_eq!(queue.counts().await.unwrap().delayed, 2);
@@ -279,6 +307,7 @@ async fn a_change_that_finds_no_route_says_how_far_it_came(
     );
     go(browser, "jobs/q?state=delayed");
     click(browser, "Run all now…");
+    browser.outwait_double_click();
     click(browser, "Run 60 jobs now");
     browser.shows(
         "1 of 60 jobs made ready (queue “q”). Error: the node that has answered lacks this feature",
@@ -286,13 +315,13 @@ async fn a_change_that_finds_no_route_says_how_far_it_came(
     assert_eq!(queue.counts().await.unwrap().delayed, 59);
 }
 
-fn go(browser: &Browser, address: &str) {
+pub(super) fn go(browser: &Browser, address: &str) {
     browser.run(&format!("location.hash = {}", json!(address)));
     browser.until("loadedJobs().jobs");
 }
 
 #[track_caller]
-fn click(browser: &Browser, text: &str) {
+pub(super) fn click(browser: &Browser, text: &str) {
     let wanted = format!("stops().find((one) => one.textContent === {})", json!(text));
     browser.until(&wanted);
     browser.run(&format!("{wanted}.click()"));

@@ -24,6 +24,7 @@ mod look;
 mod once;
 mod outboxes;
 mod page;
+mod repeats;
 mod row;
 mod screen;
 mod session;

@@ -3,8 +3,6 @@
 const HAS_ACTIONS = document.documentElement.classList.contains("actions");
 /** These cannot be undone, so their buttons must be pressed twice. */
 const DESTRUCTIVE_ACTS = ["discard", "cancel", "discard-shown"];
-/** A second press within this time is a double click, and no confirmation. */
-const DOUBLE_CLICK_MILLIS = 400;
 const CONFIRM_MILLIS = 4000;
 const MESSAGE_MILLIS = 8000;
 
@@ -12,28 +10,36 @@ const MESSAGE_MILLIS = 8000;
 let armed = null;
 /** { text, isError } */
 let message = null;
+/** The keys of the buttons whose actions have no outcome yet. */
+const underWay = new Set();
 
-/** `action` is an `Action` of `overview/snapshot.rs`. */
-function actionButton(label, action, confirmation = "Confirm") {
+/** `action` is an `Action` of `overview/snapshot.rs`. With a `confirmation`, the button shows that, and needs a second press. */
+function actionButton(label, action, confirmation = DESTRUCTIVE_ACTS.includes(action.act) && "Confirm") {
   if (!HAS_ACTIONS) return null;
 
   // The focus stays on a button that turns from Pause to Resume, and never passes to one that does something else.
   const key = JSON.stringify({ ...action, act: action.act.replace("resume", "pause"), cursor: null });
   const isArmed = armed?.key === key;
-  const properties = { key, class: isArmed && "armed", onclick: (event) => press(event.target, key, action, confirmation) };
-  return el("button.action", properties, isArmed ? armed.confirmation : label);
+  return changingButton("button.action", {
+    key,
+    class: isArmed && "armed",
+    change: `${action.act} ${key}`,
+    onpress: (click) => press(click, key, action, confirmation),
+  }, isArmed ? armed.confirmation : label);
 }
 
-function press(button, key, action, confirmation) {
-  if (!DESTRUCTIVE_ACTS.includes(action.act)) {
-    act(action);
+function press(click, key, action, confirmation) {
+  if (underWay.has(key)) return;
+
+  if (!confirmation) {
+    act(click, key, action);
   } else if (armed?.key !== key) {
     // The other label must not move the button away from the pointer.
-    button.style.minWidth = `${button.offsetWidth}px`;
+    click.target.style.minWidth = `${click.target.offsetWidth}px`;
     arm({ key, action, confirmation, at: performance.now() });
   } else if (performance.now() - armed.at >= DOUBLE_CLICK_MILLIS) {
     // The action of the first press spares the jobs that have failed since.
-    act(armed.action);
+    act(click, key, armed.action);
   }
 }
 
@@ -47,17 +53,25 @@ function arm(pressed) {
   }, CONFIRM_MILLIS);
 }
 
-async function act(action) {
+async function act(click, key, action) {
+  noteChange(click);
   armed = null;
   say({ text: "Working…" });
-  conclude(await outcomeOf(action));
+
+  underWay.add(key);
+  const outcome = await outcomeOf(action);
+  underWay.delete(key);
+  conclude(outcome);
 }
 
 function conclude(outcome) {
-  say(outcome);
+  tell(outcome);
   loadJobs();
+}
 
-  // An error stays until it is dismissed, or the view is left.
+/** Shows a message for a while. An error stays until it is dismissed, or the view is left. */
+function tell(outcome) {
+  say(outcome);
   if (outcome.isError) return;
   setTimeout(() => {
     if (message === outcome) say(null);
@@ -90,8 +104,13 @@ function pauseButton({ name: channel, paused }) {
   return paused ? actionButton("Resume", { act: "resume", channel }) : actionButton("Pause", { act: "pause", channel });
 }
 
-function jobButtons({ channel, id, state, after_batch }) {
-  const button = (label, act) => actionButton(label, { act, channel, id });
+/** A follow-up that has failed because its batch is incomplete. A retry would run it without the missing members. */
+const lacksMembers = (job) => job.cause === "incomplete_batch";
+
+function jobButtons(job) {
+  const { channel, id, state, after_batch } = job;
+  const button = (label, act, confirmation) => actionButton(label, { act, channel, id }, confirmation);
+  if (state === "failed" && lacksMembers(job)) return [button("Run anyway", "retry", "Confirm"), button("Discard", "discard")];
   if (state === "failed") return [button("Retry", "retry"), button("Discard", "discard")];
   // Only the end of its batch releases a follow-up.
   if (state === "delayed" && !after_batch) return [button("Run now", "run-now"), button("Cancel", "cancel")];

@@ -1,4 +1,6 @@
-// The buttons that change all jobs of a list. Each counts first, asks, and then changes no more and no later jobs.
+// The buttons that change all jobs of a list. Each counts first, asks, and then changes only the jobs that it has counted.
+//
+// A scan from the `start` of an earlier one finds no job that the earlier one has not found.
 
 /** `states` are the lists that have the button. `which` says to which jobs it applies in the list of all states. */
 const CHANGES = {
@@ -24,7 +26,8 @@ function changeButtons(state) {
     el("button", { key: change, disabled: changing && "", onclick: () => propose(change) }, `${label("all")}…`)));
 }
 
-async function propose(change, selection = listSelection()) {
+/** Without a `start`, this counts the jobs that match now. A search has one, so that the count agrees with its result. */
+async function propose(change, selection = listSelection(), start = loadedJobs().start) {
   withdrawProposal();
   // A condition that is only typed would not limit the change, so its jobs are shown first.
   if (Object.keys(editedConditions()).length) return find("#selection").requestSubmit();
@@ -33,7 +36,7 @@ async function propose(change, selection = listSelection()) {
   proposal = own;
   render();
 
-  for await (const found of scan({ ...own.selection, allows: change }, 0, own.counting.signal)) {
+  for await (const found of scan({ ...own.selection, allows: change, from: start }, 0, own.counting.signal)) {
     own.found = found;
     render();
   }
@@ -64,68 +67,69 @@ function proposalBox() {
   };
   const box = (text, confirm) =>
     el("header", { id: "proposal" }, el("div", { role: "status" }, text), buttons(el("button", { onclick: close }, "Back"), confirm));
-  if (found.error) return box(el("p.fault", prose(`Nothing has changed. Error: ${found.error}`)));
+  const error = found.error ?? scheduled?.error;
+  if (error) return box(el("p.fault", prose(`Nothing has changed. Error: ${error}`)));
   if (found.isPartial || (change === "run-now" && !scheduled)) return box(scanProgress("Counting", found));
 
   const { label, which } = CHANGES[change];
   const terms = el("p.soft",
     `State: ${selection.state || which}`,
     Object.entries(CONDITIONS).map(([name, label]) => selection[name] && [` · ${label}: `, el("code", selection[name])]));
-  const delays = scheduled && delaysApart(proposal);
-  if (!found.matched) return box([el("strong", "This applies to none of these jobs."), terms, delays]);
+  const spared = scheduled && isOnlyForRetries(selection) && el("p", `This is only for retries, and spares ${scheduledJobs(scheduled)}.`);
+  if (!found.matched) return box([el("strong", "This applies to none of these jobs."), terms, spared]);
+
+  const retrying = scheduled && !isOnlyForRetries(selection) ? kindOfDelays(proposal) : selection.retrying;
+  if (retrying === null) return box([el("strong", "Which of them should run now?"), terms, bothDelays(proposal)], delayChoices(proposal));
 
   const question = label(exactJobs(found.matched));
-  const removal = DESTRUCTIVE_ACTS.includes(change) && el("p", "This cannot be undone.", followUpWarning([...found.followUps.values()]));
-  return box([el("strong", `${question}?`), terms, removal, delays], el("button.armed", { onclick: () => confirmProposal(proposal) }, question));
+  const removal = DESTRUCTIVE_ACTS.includes(change) && el("p", "This cannot be undone.", followUpWarnings([...found.followUps.values()]));
+  const early = scheduled && retrying === "false" && el("p", "None of them is a retry: all were pushed or snoozed for later.");
+  const onpress = (click) => {
+    noteChange(click);
+    carryOut({ change, selection: { ...selection, retrying }, found });
+  };
+  return box([el("strong", `${question}?`), terms, removal, spared, early], changingButton("button.armed", { change: question, onpress }, question));
 }
 
-/** Says how many of the jobs to run are retries, and offers to run only those. */
-function delaysApart({ change, selection, found, scheduled }) {
-  if (scheduled.error) return el("p.fault", prose(`Some may have been pushed or snoozed for later: ${scheduled.error}`));
+/** A snoozed job keeps its reason, so the leader runs only the retries among the jobs that a reason selects. */
+const isOnlyForRetries = (selection) => Boolean(selection.reason) || selection.retrying === "true";
+const scheduledJobs = (scheduled) => `${exactJobs(scheduled.matched)} pushed or snoozed for later`;
 
-  const later = `${exactJobs(scheduled.matched)} pushed or snoozed for later`;
-  // A snoozed job keeps its reason, so the leader runs only the retries among the jobs that a reason selects.
-  if (selection.reason || selection.retrying === "true") return el("p", `This is only for retries, and spares ${later}.`);
-
-  const retries = Math.max(0, found.matched - scheduled.matched);
-  const onlyRetries = el("button", { onclick: () => propose(change, { ...selection, retrying: "true" }) }, "Only the retries…");
-  return el("p", `Among them: ${exactJobs(retries)} to be retried, and ${later}. `, retries > 0 && scheduled.matched > 0 && onlyRetries);
+/** Returns the value of the condition `retrying` that holds for all counted jobs, or `null` if they are of both kinds. */
+function kindOfDelays({ selection, found, scheduled }) {
+  if (selection.retrying) return selection.retrying;
+  if (scheduled.matched === 0) return "true";
+  return scheduled.matched >= found.matched ? "false" : null;
 }
 
-/** A batch ends when its last member is removed, just as if that were done. */
-function followUpWarning(jobs) {
-  if (!jobs.length) return null;
+function bothDelays({ found, scheduled }) {
+  return el("p", `Among them: ${exactJobs(found.matched - scheduled.matched)} to be retried, and ${scheduledJobs(scheduled)}.`);
+}
 
-  const links = jobs.slice(0, SHOWN_FOLLOW_UPS).map((job, index) =>
-    [index > 0 && ", ", el("a", { href: jobAddress(job) }, `${shortId(job.id)} of ${job.channel}`)]);
+/** No button runs both kinds. Whoever retries the jobs of an outage seldom means those that are due next month. */
+function delayChoices({ change, selection, found }) {
+  const choice = (label, retrying) => el("button", { onclick: () => propose(change, { ...selection, retrying }, found.start) }, label);
+  return [choice("Only the retries…", "true"), choice("Only the scheduled jobs…", "false")];
+}
+
+/** A batch ends when its last member is removed. Its follow-up then fails, unless it was told to run in any case. */
+function followUpWarnings(jobs) {
+  const running = jobs.filter((job) => job.even_if_incomplete);
+  const failing = jobs.filter((job) => !job.even_if_incomplete);
   return [
-    jobs.length === 1 ? " It may end a batch, and so release the follow-up " : " It may end batches, and so release the follow-ups ",
-    links,
-    jobs.length > SHOWN_FOLLOW_UPS && " and others",
-    ". Cancel a follow-up first if it must not run.",
+    failing.length > 0 && [" It leaves a batch incomplete, and so fails ", followUpLinks(failing), "."],
+    running.length > 0 && [" It may end a batch, and so release ", followUpLinks(running), ". Cancel a follow-up first if it must not run."],
   ];
 }
 
-/** Counts again, and asks again if there are more jobs. They would otherwise take the places of those that were counted. */
-async function confirmProposal(own) {
-  const confirmed = own.found;
-  own.found = { isPartial: true };
-  render();
-
-  const selection = { ...own.selection, allows: own.change, from: confirmed.start };
-  for await (const found of scan(selection, 0, own.counting.signal)) {
-    own.found = found;
-    render();
-  }
-
-  const { error, isPartial, matched } = own.found;
-  if (proposal !== own || error || isPartial) return;
-  if (matched > confirmed.matched) return say({ text: "More jobs match by now, so nothing has changed yet." });
-  await carryOut({ ...own, found: confirmed });
+function followUpLinks(jobs) {
+  const links = jobs.slice(0, SHOWN_FOLLOW_UPS).map((job, index) =>
+    [index > 0 && ", ", el("a", { href: jobAddress(job) }, `${shortId(job.id)} of ${job.channel}`)]);
+  return [jobs.length === 1 ? "the follow-up " : "the follow-ups ", links, jobs.length > SHOWN_FOLLOW_UPS && " and others"];
 }
 
 async function carryOut({ change, selection, found }) {
-  proposal = null;
+  withdrawProposal();
   changing = { isStopped: false };
 
   const { done } = CHANGES[change];

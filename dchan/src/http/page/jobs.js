@@ -130,7 +130,11 @@ function listColumns(state, jobs) {
   const { contains, reason } = conditions();
   const prefersError = !contains && (reason || state === "failed");
   const contentCell = (job) => contains ? markedMatch(job.excerpt, contains) : line(job.excerpt ?? "…");
-  const errorCell = (job) => reason ? markedMatch(job.reason, reason) : line((job.reason ?? "").replace(/\s+/g, " "));
+  const errorOf = (job) => (job.reason ?? "").replace(/\s+/g, " ");
+  const shortErrors = withoutCommonStarts(jobs.map(errorOf));
+  const errorCell = (job) => reason
+    ? markedMatch(job.reason, reason)
+    : el("span.line", { title: errorOf(job), dir: "auto" }, shortErrors.get(errorOf(job)));
   const groupCell = (job) => job.group && line(job.group, listAddress(job));
   return [
     { head: "Job", css: "code", cell: (job) => el("a", { href: jobAddress(job), title: job.id }, shortId(job.id)) },

@@ -8,6 +8,7 @@ function render() {
   const row = focused.closest("tbody tr");
   const neighbour = row?.nextElementSibling ?? row?.previousElementSibling;
   patch(find("#app"), [frame()]);
+  noteDisplacement();
 
   // An element loses the focus when it is moved. If it is gone, the focus goes to a link, where Enter changes nothing.
   if (focused !== document.activeElement) {
@@ -24,6 +25,8 @@ function onNavigation({ oldURL }) {
   const left = new URL(oldURL).hash;
   scrollPositions.set(left, scrollY);
   armed = null;
+  pointer.aim = null;
+  shownReasons = [];
   withdrawProposal();
   if (message?.isError) message = null;
   loadJobs();
@@ -94,8 +97,10 @@ function onKey(event) {
   event.preventDefault();
 }
 
+/** A search can take long, so it is repeated only until it has had an answer. */
 function refreshJobs() {
-  if (!loading && !feed.isFrozen && !document.hidden && !isSearch()) loadJobs();
+  const isDue = !isSearch() || loadedJobs().unconfirmed;
+  if (isDue && !loading && !feed.isFrozen && !document.hidden) loadJobs();
 }
 
 /** The page drives a change of many jobs, so the browser asks before it is closed. */
@@ -108,6 +113,8 @@ history.replaceState("shown", "");
 window.onhashchange = onNavigation;
 window.onbeforeunload = onLeave;
 document.onkeydown = onKey;
+document.onpointermove = onPointerMove;
+document.onscroll = noteAim;
 document.onvisibilitychange = pollSnapshot;
 setInterval(pollSnapshot, 1000);
 setInterval(refreshJobs, 2000);

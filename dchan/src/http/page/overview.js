@@ -139,7 +139,8 @@ function workersColumn(head) {
   return textColumn(head, (channel) => channel.workers.length, { field: "workers", css: "wide from700", cell });
 }
 
-const unfinished = (queue) => sum(STATES.map((state) => jobCount(queue, state)));
+/** Failed jobs do not count towards a bound. */
+const unfinished = (queue) => sum(["waiting", "running", "delayed"].map((state) => jobCount(queue, state)));
 const fullness = (queue) => queue.dispatch.at_most && unfinished(queue) / queue.dispatch.at_most;
 
 function boundCell(queue) {

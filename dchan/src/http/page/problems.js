@@ -79,8 +79,8 @@ const nodeOfTarget = (target) => nodesByAddress.get(target.replace("node/", ""))
 function problem(trouble) {
   const { level, kind, on, what, why } = trouble;
   const queue = snapshot.channels.find((channel) => channel.queue && on[0] === `channel/${channel.name}`);
-  // The warning of a job that may kill its worker must not be replaced.
-  const isRoutine = queue && !trouble.todo.includes("--discard");
+  // The advice for a job that may kill its worker, or for a follow-up without its members, must not be replaced.
+  const isRoutine = queue && !(kind === "failed" && queue.reasons.some(({ jobs }) => jobs.some(needsCare)));
   const todo = (isRoutine && PAGE_ADVICE[kind]) || trouble.todo;
   const title = unbroken(what.replace(SENTENCE_START, capitalized));
   // Backticks in a name mark no command.
@@ -96,6 +96,8 @@ function problem(trouble) {
     el("p.advice", format(todo)),
     buttons(remedy(trouble, queue) ?? (isLink && el("a.button", { href }, "Details"))));
 }
+
+const needsCare = (job) => job.cause === "worker_lost" || job.cause === "failover" || lacksMembers(job);
 
 /** A button that follows the advice, or a link to the jobs that it is about. */
 function remedy({ kind, cells }, queue) {

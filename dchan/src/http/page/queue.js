@@ -1,5 +1,8 @@
 // The view of one queue or channel.
 
+/** The reasons of failed jobs, in the order in which the present view shows them. */
+let shownReasons = [];
+
 function channelView({ name }) {
   const channel = channelNamed(name);
   if (!channel) return missingView("queues", name);
@@ -119,8 +122,16 @@ function reasonsCard(queue) {
   // Links scroll to this card, which takes the heading with the queue's name off the screen.
   const title = el("span", "Failed jobs of ", el("bdi", queue.name), " by reason");
   return card({ id: "reasons", title, count: whole(queue.failed), aside },
-    queue.reasons.map((reason) => reasonGroup(queue, reason)),
+    keepOrder(queue.reasons).map((reason) => reasonGroup(queue, reason)),
     others > 0 && el("footer", `With other reasons, or not counted yet: ${counted(others, "job")}`));
+}
+
+/** The server sorts by count. Here, a row keeps its place while the view is open, so that one can aim at its buttons. */
+function keepOrder(rows) {
+  const placeOf = ({ reason }) => shownReasons.includes(reason) ? shownReasons.indexOf(reason) : shownReasons.length;
+  const ordered = rows.toSorted((a, b) => placeOf(a) - placeOf(b));
+  shownReasons = ordered.map((row) => row.reason);
+  return ordered;
 }
 
 function reasonGroup({ name: channel }, { reason, count, jobs, cursor }) {
@@ -130,7 +141,7 @@ function reasonGroup({ name: channel }, { reason, count, jobs, cursor }) {
     badge(counted(count, "job"), "failed"),
     el("pre", reason),
     buttons(
-      actionButton(`Retry ${exactJobs(count)}`, { act: "retry-shown", ...seen }),
+      !jobs.some(lacksMembers) && actionButton(`Retry ${exactJobs(count)}`, { act: "retry-shown", ...seen }),
       actionButton(`Discard ${exactJobs(count)}`, { act: "discard-shown", ...seen }, `Confirm: ${exactJobs(count)}`)));
 
   return el("div.reason", { key: reason }, header, jobs.length > 0 && table({

@@ -46,7 +46,7 @@ function isSearch() {
   return kind === "jobs" && (state === "all" || Object.keys(conditions()).some((name) => name !== "group"));
 }
 
-/** Lists the first `most` matches and counts all. Yields the result so far after each step, or else { error }. */
+/** Lists the first `most` matches and counts all. Yields the result so far after each step, or else the error of `ask`. */
 async function* scan(selection, most, signal) {
   const found = { jobs: [], matched: 0, scanned: 0, followUps: new Map() };
   let { from } = selection;
@@ -79,11 +79,15 @@ async function* searchList(signal) {
 
 /** Looks for a short id in each queue. Yields as `scan` does. */
 async function* searchShortId(id, signal) {
-  const { channels, error } = await ask("snapshot", signal);
-  if (error) return yield { error };
+  const cluster = await ask("snapshot", signal);
+  if (cluster.error) return yield cluster;
+  // A search in only some of the queues would say that the job does not exist.
+  if (lacksLeader(cluster) || cluster.channels.some((channel) => channel.incomplete)) {
+    return yield { error: "the queues have no leader", unconfirmed: true };
+  }
 
   const jobs = [];
-  for (const { name: queue } of channels.filter((channel) => channel.queue)) {
+  for (const { name: queue } of cluster.channels.filter((channel) => channel.queue)) {
     let from;
     do {
       const step = await ask(`browse/short-id?${query({ queue, id, from })}`, signal);

@@ -71,7 +71,7 @@ function toggleFreeze() {
 const troublesOf = (target) => troublesByTarget.get(target) ?? [];
 const worstLevel = (troubles) => Math.max(0, ...troubles.map((trouble) => trouble.level));
 const isOutage = ({ kind }) => kind === "no-leader" || kind === "queues-no-leader";
-const lacksLeader = () => snapshot.troubles.some(({ kind, includes }) => [kind, ...includes].includes("queues-no-leader"));
+const lacksLeader = ({ troubles } = snapshot) => troubles.some(({ kind, includes }) => [kind, ...includes].includes("queues-no-leader"));
 
 const nodeName = (addr) => nodesByAddress.get(addr)?.display_name || addr;
 const channelNamed = (name) => channelsByName.get(name);

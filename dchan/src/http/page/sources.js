@@ -46,7 +46,13 @@ function batchBadge({ restored, idle, abandoned, closed }) {
 function schedulesCard(queues) {
   const rows = dispatchRows(queues, "schedules");
   const mayLackSome = queues.some((queue) => queue.dispatch.schedules.length >= MAX_SCHEDULES);
-  const nameCell = (row) => el("div.stack", line(row.name), el("small", line(row.timing)), el("small.fault", row.problem));
+  // Schedules of different queues can have one name, so a screen without the column has the queue below the name.
+  const isOfOneQueue = Boolean(route().name);
+  const nameCell = (row) => el("div.stack",
+    line(row.name),
+    !isOfOneQueue && el("small.below700", channelLink(row.channel)),
+    el("small", line(row.timing)),
+    el("small.fault", row.problem));
   const lastJobCell = ({ channel, last_job: id, last_status }) =>
     id && el("a", { href: jobAddress({ channel, id }) }, last_status || "unknown");
 
@@ -59,7 +65,7 @@ function schedulesCard(queues) {
     words: (row) => [row.name, row.channel],
     columns: [
       textColumn("Schedule", (row) => row.name, { cell: nameCell }),
-      !route().name && queueColumn("from700"),
+      !isOfOneQueue && queueColumn("from700"),
       { head: "Next tick", css: "number", value: (row) => row.next, cell: nextTickCell },
       { head: "Last job", css: "from500", cell: lastJobCell },
       numberColumn("Skipped", "skipped", { css: "from850", hint: "Ticks in a row that added no job" }),

@@ -2,6 +2,8 @@
 
 const UNKNOWN = "–";
 const SHORT_ESCAPES = { "\n": "\\n", "\r": "\\r", "\t": "\\t" };
+/** How many characters are shown before the place at which texts differ. A phone has room for about twice as many. */
+const CONTEXT_CHARS = 12;
 const WHOLE_NUMBERS = new Intl.NumberFormat("en");
 const DATES = new Intl.DateTimeFormat("sv", { dateStyle: "short", timeStyle: "medium" });
 const ZONES = new Intl.DateTimeFormat("en", { timeZoneName: "short" });
@@ -55,6 +57,40 @@ function date(moment) {
 
 /** An id is looked up by its first digits. Ids that count, or that begin with a time, differ only at their ends. */
 const shortId = (id) => `${id.slice(0, 6)}…${id.slice(-4)}`;
+
+/**
+ * Maps each text to its part from shortly before the place at which it differs from the most similar one. The errors of a
+ * command begin alike, often for longer than a column is wide.
+ */
+function withoutCommonStarts(texts) {
+  const sorted = [...new Set(texts)].sort();
+  const shortened = new Map();
+  for (const [index, text] of sorted.entries()) {
+    // The text that shares the longest start with this one is a neighbour.
+    const common = Math.max(commonLength(text, sorted[index - 1]), commonLength(text, sorted[index + 1]));
+    const start = startOfContext(text, common);
+    shortened.set(text, start > 0 ? `…${text.slice(start)}` : text);
+  }
+  return shortened;
+}
+
+function commonLength(text, other = "") {
+  let length = 0;
+  while (length < text.length && text[length] === other[length]) length += 1;
+  return length;
+}
+
+/** Finds a place shortly before `position` at which to begin reading: after a colon, or else at a word. */
+function startOfContext(text, position) {
+  const earliest = position - CONTEXT_CHARS;
+  if (earliest <= 0) return 0;
+
+  const context = text.slice(earliest, position);
+  if (context.includes(": ")) return earliest + context.lastIndexOf(": ") + 2;
+  if (context.includes(" ")) return earliest + context.indexOf(" ") + 1;
+  // The cut must not split a character that has two code units.
+  return text.slice(earliest).isWellFormed() ? earliest : earliest + 1;
+}
 
 const capitalized = (word) => word[0].toUpperCase() + word.slice(1);
 

@@ -10,6 +10,7 @@ use dchan::overview::{
     ChannelRow, JobRow, NodeRow, ReasonRow, ServerRow, ServiceRow, Snapshot, WorkerRow,
     units::{millis, short, time},
 };
+use dchan_report::internal::JobCause;
 
 use super::{
     dispatch,
@@ -317,6 +318,7 @@ fn failed_jobs(failed: &ReasonRow, terminal: Capabilities) -> Grid {
             reason: failed.reason.clone(),
             count: failed.count,
             cursor: failed.cursor.clone(),
+            lacks_members: job.cause == Some(JobCause::IncompleteBatch),
         });
         rows.push(Row::new(name, job_cells(job), target));
     }

@@ -10,7 +10,7 @@ use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
 use super::{
     details::Entity,
     row::{FailedJob, Target},
-    state::{Footer, State},
+    state::{Aim, Footer, State},
     tables::Table,
     text::cut,
 };
@@ -171,13 +171,30 @@ impl State {
     /// have failed since the snapshot on the screen are spared.
     fn change_jobs(&mut self, key: char, queue: &str, job: &FailedJob) -> KeyOutcome {
         let all = |act| Action::shown(act, queue, &job.reason, &job.cursor);
+        let one = |act| Action::job(act, queue, &job.id);
+        let name = cut(&job.name, MAX_NAME_WIDTH, self.terminal);
         match key {
-            'r' => self.begin(Action::job(Act::Retry, queue, &job.id)),
-            'R' => self.begin(all(Act::RetryShown)),
-            'd' => {
-                let name = cut(&job.name, MAX_NAME_WIDTH, self.terminal);
-                self.confirm_discard(&name, Action::job(Act::Discard, queue, &job.id))
+            // The other keys ask, and name their jobs.
+            'r' | 'R' if self.aim == Aim::Displaced => {
+                self.aim = Aim::Chosen;
+                self.message =
+                    Some("Another job is selected by now, so nothing has changed".into());
+                KeyOutcome::Nothing
             }
+            'r' if job.lacks_members => {
+                let text = format!("Run {name} although its batch is incomplete? y/N");
+                self.footer = Footer::Question { text, action: one(Act::Retry) };
+                KeyOutcome::Nothing
+            }
+            'R' if job.lacks_members => {
+                self.message = Some(
+                    "Retry the failed members of its batch, or press r to run it anyway".into(),
+                );
+                KeyOutcome::Nothing
+            }
+            'r' => self.begin(one(Act::Retry)),
+            'R' => self.begin(all(Act::RetryShown)),
+            'd' => self.confirm_discard(&name, one(Act::Discard)),
             _ if job.count == 1 => self.confirm_discard("1 job", all(Act::DiscardShown)),
             _ => self.confirm_discard(&format!("{} jobs", job.count), all(Act::DiscardShown)),
         }
@@ -200,6 +217,9 @@ impl State {
 
     /// Has the event loop run an action. The action's result then replaces the message.
     fn begin(&mut self, action: Action) -> KeyOutcome {
+        if !matches!(action.act, Act::Pause | Act::Resume) {
+            self.aim = Aim::Changed;
+        }
         self.message = Some("Waiting for the result".into());
         KeyOutcome::Do(action)
     }

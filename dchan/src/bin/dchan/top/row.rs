@@ -75,6 +75,8 @@ pub(super) struct FailedJob {
     pub(super) count: usize,
     /// Tells which jobs were counted.
     pub(super) cursor: String,
+    /// It is a follow-up whose batch is incomplete.
+    pub(super) lacks_members: bool,
 }
 
 impl Target {

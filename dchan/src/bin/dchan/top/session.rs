@@ -23,6 +23,7 @@ use super::{
     clock, is_answered,
     keys::KeyOutcome,
     look::Capabilities,
+    repeats::Repeats,
     screen::{Screen, events},
     state::{State, TimedSnapshot},
 };
@@ -56,6 +57,7 @@ async fn show(node: &Node, stop: &Stop) -> Result<Exit, Failure> {
     let mut screen = Screen::open(stop).map_err(terminal_failure)?;
     let mut events = events().map_err(terminal_failure)?;
     let mut broken = pin!(wait_until_broken(node));
+    let mut repeats = Repeats::default();
     let mut actions = JoinSet::new();
     let mut stale_at = Instant::now() + STALE_AFTER;
 
@@ -72,7 +74,7 @@ async fn show(node: &Node, stop: &Stop) -> Result<Exit, Failure> {
             failure = &mut broken => return Err(failure),
             Some(event) = events.recv() => {
                 let event = event.map_err(terminal_failure)?;
-                match on_event(&mut state, event) {
+                match on_event(&mut state, &mut repeats, event) {
                     KeyOutcome::Nothing => {}
                     KeyOutcome::Quit => return Ok(Exit::Done),
                     KeyOutcome::Do(action) => {
@@ -121,11 +123,21 @@ fn timed(snapshot: Snapshot) -> TimedSnapshot {
 }
 
 /// Handles a key press. Any other event, such as a new size of the terminal, only needs the next drawing.
-fn on_event(state: &mut State, event: Event) -> KeyOutcome {
-    match event.as_key_press_event() {
-        Some(key) => state.press(key),
-        None => KeyOutcome::Nothing,
+fn on_event(state: &mut State, repeats: &mut Repeats, event: Event) -> KeyOutcome {
+    let Some(key) = event.as_key_press_event() else {
+        return KeyOutcome::Nothing;
+    };
+
+    let now = Instant::now();
+    if !repeats.admit(key.code, now) {
+        return KeyOutcome::Nothing;
     }
+
+    let outcome = state.press(key);
+    if matches!(outcome, KeyOutcome::Do(_)) {
+        repeats.note_change(key.code, now);
+    }
+    outcome
 }
 
 /// Changes a queue, and returns the message for the footer.
@@ -134,4 +146,29 @@ async fn act(node: Node, action: Action) -> String {
         .act(&action)
         .await
         .unwrap_or_else(|error| format!("Error: {error}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use ratatui::crossterm::event::KeyCode;
+
+    use super::*;
+    use crate::top::tests::shop;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_repeated_key_makes_one_change() {
+        for key in ['r', 'R', 'p'] {
+            let mut state = shop();
+            state.open("channel/pictures".into());
+            let mut repeats = Repeats::default();
+            let event = Event::Key(KeyCode::Char(key).into());
+            let mut makes_change =
+                || matches!(on_event(&mut state, &mut repeats, event.clone()), KeyOutcome::Do(_));
+
+            assert!(makes_change(), "{key}");
+            assert!(!makes_change(), "{key}");
+            tokio::time::advance(Duration::from_secs(1)).await;
+            assert!(makes_change(), "{key}");
+        }
+    }
 }

@@ -30,6 +30,7 @@ pub(super) struct State {
     selection: Selection,
     /// The stack of the pages that `Enter` has opened. The last one is on the screen.
     opened: Vec<Opened>,
+    pub(super) aim: Aim,
     pub(super) footer: Footer,
     /// What the footer says in place of the list of keys, until the next key is pressed.
     pub(super) message: Option<String>,
@@ -66,6 +67,16 @@ struct Opened {
     selection: Selection,
 }
 
+/// Whether the user can be taken to know which line of the open page is selected.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Aim {
+    Chosen,
+    /// The user has changed the line's job, and so expects the next line to take its place.
+    Changed,
+    /// The chosen line has gone by itself, and another one has taken its place.
+    Displaced,
+}
+
 /// What the last line is for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Footer {
@@ -92,6 +103,7 @@ impl State {
             list,
             selection: Selection::default(),
             opened: Vec::new(),
+            aim: Aim::Chosen,
             footer: Footer::Keys,
             message: None,
         }
@@ -99,8 +111,24 @@ impl State {
 
     /// Takes a new snapshot, which is shown unless the screen is frozen.
     pub(super) fn update(&mut self, newest: TimedSnapshot) {
+        let before = self.target();
         self.newest = newest;
         self.is_stale = false;
+
+        let after = self.target();
+        let is_replaced = before.as_ref().map(Target::key) != after.as_ref().map(Target::key);
+        if is_replaced && self.opened().is_some() {
+            self.select_successor();
+        }
+    }
+
+    /// Holds on to the line that has taken the place of the selected one, so that later snapshots do not replace it again.
+    fn select_successor(&mut self) {
+        let was_expected = self.aim == Aim::Changed;
+        self.select(self.selected(&self.page().selectables()));
+        if !was_expected {
+            self.aim = Aim::Displaced;
+        }
     }
 
     /// Makes the header warn of stale data, until the next [`update`](Self::update).
@@ -204,6 +232,7 @@ impl State {
             None => &mut self.selection,
         };
         selection.set(index, &selectables);
+        self.aim = Aim::Chosen;
     }
 
     /// Opens the page of an entity, and selects its first failed job or else its first line.

@@ -1,4 +1,5 @@
-use dchan::overview::{Act, Action};
+use dchan::overview::{Act, Action, JobRow, Snapshot};
+use dchan_report::internal::JobCause;
 use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
 
 use super::{
@@ -115,6 +116,44 @@ fn failed_jobs_are_retried_at_once_and_discarded_after_a_question() {
     failed.cursor = "second count".into();
     state.update(news(later));
     assert_eq!(type_keys(&mut state, "y"), all(Act::DiscardShown));
+}
+
+/// Returns the shop with other failed jobs.
+fn with_failed_jobs(change: impl FnOnce(&mut Vec<JobRow>)) -> Snapshot {
+    let mut later = snapshot();
+    let queue = later.channels.iter_mut().find(|one| one.name == "pictures").unwrap();
+    change(&mut queue.reasons[0].jobs);
+    later
+}
+
+#[test]
+fn a_job_that_takes_the_place_of_the_selected_one_is_not_retried_in_its_stead() {
+    let mut state = shop();
+    state.open("channel/pictures".into());
+    let retry_marked =
+        |state: &State| KeyOutcome::Do(Action::job(Act::Retry, "pictures", &marked(state)));
+
+    state.update(news(with_failed_jobs(|jobs| drop(jobs.remove(0)))));
+    assert_eq!(type_keys(&mut state, "r"), KeyOutcome::Nothing);
+    assert_eq!(said(&state), " Another job is selected by now, so nothing has changed");
+    assert_eq!(type_keys(&mut state, "r"), retry_marked(&state));
+
+    // Whoever has retried a job expects the next one.
+    state.update(news(with_failed_jobs(|jobs| drop(jobs.drain(..2)))));
+    assert_eq!(type_keys(&mut state, "r"), retry_marked(&state));
+}
+
+#[test]
+fn a_follow_up_is_run_without_its_members_only_after_a_question() {
+    let mut state = shop();
+    state.update(news(with_failed_jobs(|jobs| jobs[0].cause = Some(JobCause::IncompleteBatch))));
+    state.open("channel/pictures".into());
+
+    assert_eq!(type_keys(&mut state, "R"), KeyOutcome::Nothing);
+    assert_eq!(type_keys(&mut state, "r"), KeyOutcome::Nothing);
+    assert!(said(&state).ends_with("although its batch is incomplete? y/N"), "{}", said(&state));
+    let retry = Action::job(Act::Retry, "pictures", &marked(&state));
+    assert_eq!(type_keys(&mut state, "y"), KeyOutcome::Do(retry));
 }
 
 #[test]

@@ -31,7 +31,7 @@ fn snapshot() -> Snapshot {
     serde_json::from_str(include_str!("../../../../../tests/overview/shop.json")).unwrap()
 }
 
-fn shop() -> State {
+pub(super) fn shop() -> State {
     State::new(news(snapshot()), CAPABILITIES)
 }
 
