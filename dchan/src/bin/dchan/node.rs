@@ -19,7 +19,10 @@ use dchan::{
         DataDirError, FounderError, MissingFounders, NewError, QuorumLoss, RaftConfig, StartStatus,
     },
 };
-use tokio::{sync::watch, time::sleep};
+use tokio::{
+    sync::watch,
+    time::{sleep, timeout},
+};
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{error, info, warn};
 
@@ -214,7 +217,20 @@ pub(crate) async fn start_built(
     let (sender, status) = watch::channel(StartStatus::default());
     let starting = builder.report_start(sender).start();
     let starting = report_while_waiting(starting, || startup_wait(args, &status.borrow()));
-    stop.unless_stopped(starting).await?.map_err(start_failure)
+    let starting = stop.unless_stopped(starting);
+    let Some(limit) = args.join_timeout else {
+        return starting.await?.map_err(start_failure);
+    };
+
+    let Ok(started) = timeout(limit, starting).await else {
+        let wait = startup_wait(args, &status.borrow());
+        let error = anyhow!(
+            "gave up joining the cluster after {limit:?}, and nothing has changed; --timeout sets another limit. Its \
+             last state: {wait}"
+        );
+        return Err(Failure::new(Exit::Start, error));
+    };
+    started?.map_err(start_failure)
 }
 
 /// Describes what a starting node with this status is waiting for.
@@ -344,16 +360,24 @@ fn name_option(error: &str) -> anyhow::Error {
     }
 }
 
-/// Shuts the node down gracefully, and logs a warning if that fails. Lost messages are not logged here, because `dchan
-/// send` prints them with the ledger.
+/// Shuts the node down gracefully, and logs a warning if that fails, as when messages that came over HTTP were lost.
 pub(crate) async fn shut_down(node: Node) {
+    if let Err(error) = node.shutdown().await {
+        warn_of_shutdown(error);
+    }
+}
+
+/// Like [`shut_down`], for a command that prints its lost messages in a ledger.
+pub(crate) async fn shut_down_sender(node: Node) {
     match node.shutdown().await {
         Ok(()) | Err(ShutdownError::Astray { .. }) => {}
-        Err(error) => {
-            let error = anyhow::Error::from(error);
-            warn!(target: TARGET, "{error:#}");
-        }
+        Err(error) => warn_of_shutdown(error),
     }
+}
+
+fn warn_of_shutdown(error: ShutdownError) {
+    let error = anyhow::Error::from(error);
+    warn!(target: TARGET, "{error:#}");
 }
 
 #[cfg(test)]

@@ -85,6 +85,9 @@ pub(crate) struct NodeArgs {
     /// Set by the commands that send or receive broadcasts.
     #[arg(skip)]
     pub(crate) broadcasts: dchan::Broadcasts,
+    /// Set for the commands that give up if they cannot join the cluster.
+    #[arg(skip)]
+    pub(crate) join_timeout: Option<Duration>,
 }
 
 /// The transports to choose from.
