@@ -40,7 +40,7 @@ fn find<'a>(array: &'a Value, field: &str, value: &Value) -> &'a Value {
 #[test]
 fn queues_and_jobs_have_their_fields() {
     let (cluster, _node) = one();
-    let options = "--after 2h --unique key --group acme --job-attempts 300 --header to=ann";
+    let options = "--after 2h --unique key --group acme --attempts 300 --header to=ann";
     ok(&cluster, &format!("push q --id {ID} {options}"), "later\n");
     ok(&cluster, "jobs q --at-most 5", "");
 
@@ -56,6 +56,7 @@ fn queues_and_jobs_have_their_fields() {
     for job in [listed, shown, counted] {
         assert_values(job, &json!({"id": ID.to_string(), "queue": "q", "state": "Delayed"}));
         assert_values(job, &json!({"attempts": 0, "reason": null, "text": "later"}));
+        assert_values(job, &json!({"cause": null}));
         assert_values(job, &json!({"unique": "key", "group": "acme"}));
         assert!(job["age"].is_u64(), "{job}");
         assert!((3600..=7200).contains(&job["due_in"].as_u64().unwrap()), "{job}");

@@ -5,7 +5,7 @@ use std::{
     process::Stdio,
 };
 
-use dchan::JobId;
+use dchan::{Job, JobId, Node};
 use serde_json::{Value, json};
 
 use crate::cli::{
@@ -40,7 +40,7 @@ fn count(cluster: &Cluster, state: &str) -> u64 {
 #[test]
 fn actions_change_only_what_is_selected_and_the_leader_logs_who_asked() {
     let (cluster, node) = one();
-    ok(&cluster, "push q --job-attempts 1", "503-a\n404-b\n503-c\n");
+    ok(&cluster, "push q --attempts 1", "503-a\n404-b\n503-c\n");
     ok(&cluster, "push q --retry-after 1h..1h", "503-d\n");
     ok(&cluster, "push q --after 7d --group g", "503-e\n");
     let _worker = work(&cluster, &["q", "--", "sh", "-c", "cat >&2; exit 1"], Stdio::null());
@@ -49,7 +49,7 @@ fn actions_change_only_what_is_selected_and_the_leader_logs_who_asked() {
 
     for (action, expected) in [
         ("--retry failed", 3),
-        ("--run-now all", 2),
+        ("--scheduled --run-now all", 1),
         ("--discard all", 5),
         ("--group g --cancel all", 1),
     ] {
@@ -90,6 +90,83 @@ fn actions_change_only_what_is_selected_and_the_leader_logs_who_asked() {
 }
 
 #[test]
+fn retries_and_scheduled_jobs_are_not_run_together() {
+    let (cluster, _node) = one();
+    ok(&cluster, "push q --retry-after 1h..1h", "retry\n");
+    let _worker = work(&cluster, &["q", "--", "false"], Stdio::null());
+    until("it waits for its retry", || count(&cluster, "delayed") == 1);
+    jobs(&cluster, "--pause");
+    ok(&cluster, "push q --after 30d", "scheduled\n");
+
+    for options in ["", " --dry-run", " --contains e"] {
+        let refused = run(&cluster, &format!("jobs q --run-now all{options}"), "");
+        assert_said(&refused, 1, "--retrying or --scheduled");
+    }
+    assert_eq!(count(&cluster, "delayed"), 2);
+
+    jobs(&cluster, "--scheduled --run-now all");
+    assert_eq!(texts(&cluster, "--state waiting"), json!(["scheduled"]));
+    assert_eq!(jobs(&cluster, "--run-now all").out, "1 job made ready\n");
+}
+
+#[test]
+fn the_age_of_a_failed_job_counts_from_its_failure() {
+    let (cluster, _node) = one();
+    ok(&cluster, "push source", "old\n");
+    let mut job = json(&cluster, "jobs source --export");
+    job["pushed_at"] = "2020-01-01T00:00:00Z".into();
+    job["max_attempts"] = 1.into();
+    ok(&cluster, "push q --import", &job.to_string());
+    ok(&cluster, "jobs source --delete", "");
+    assert_eq!(texts(&cluster, "--older-than 30d"), json!(["old"]));
+
+    let _worker = work(&cluster, &["q", "--", "false"], Stdio::null());
+    until("it has failed", || count(&cluster, "failed") == 1);
+    assert_eq!(jobs(&cluster, "--older-than 30d --discard failed").out, "0 jobs discarded\n");
+    assert_eq!(jobs(&cluster, "--newer-than 1h --discard failed").out, "1 job discarded\n");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_listed_reason_of_an_undecodable_job_selects_it() {
+    let (cluster, _node) = one();
+    ok(&cluster, "push q --json", "\"seven\"\n");
+    let node = Node::builder("127.0.0.1:0")
+        .peers([&cluster.founder])
+        .join()
+        .start()
+        .await
+        .unwrap();
+    let working = tokio::spawn(node.worker("q").run(async |_: Job<u32>| anyhow::Ok(())));
+
+    let listed = until("the worker has said why it cannot read the job", || {
+        let listed = json(&cluster, "jobs q --json")[0].take();
+        listed["why_unreadable"].is_string().then_some(listed)
+    });
+    assert_eq!(listed["cause"], "unreadable");
+    assert_eq!(count_with(&cluster, "--reason", listed["reason"].as_str().unwrap()), 1);
+
+    node.shutdown().await.unwrap();
+    working.await.unwrap().unwrap();
+}
+
+#[test]
+fn a_cause_does_not_follow_from_the_words_of_a_reason() {
+    let (cluster, _node) = one();
+    ok(&cluster, &format!("push q --id {ID}"), "a\n");
+    let reason = "no free worker can read it";
+    let answer = json!({"id": ID.to_string(), "outcome": "refuse", "reason": reason}).to_string();
+    let script = "while read -r job; do echo \"$0\"; done";
+    let args = ["q", "--keep-running", "--", "sh", "-c", script, &answer];
+    let _worker = work(&cluster, &args, Stdio::null());
+    until("it has failed", || count(&cluster, "failed") == 1);
+
+    let listed = json(&cluster, "jobs q --json")[0].take();
+    for job in [listed, json(&cluster, &format!("jobs q {ID} --json"))] {
+        assert_eq!([&job["reason"], &job["cause"]], [reason, "failed"]);
+    }
+}
+
+#[test]
 fn any_text_is_found_and_shown_as_text() {
     let (cluster, _node) = one();
     let padding = "漢".repeat(100);
@@ -124,7 +201,7 @@ fn what_is_shown_of_a_job_can_be_pasted_into_its_search() {
     let (cluster, _node) = one();
     let padding = "x".repeat(90);
     let contents = format!("C:\\new\t{padding}-a.png\nC:\\new\t{padding}-b.png\nother\n");
-    ok(&cluster, "push q --job-attempts 1", &contents);
+    ok(&cluster, "push q --attempts 1", &contents);
     let script = r#"printf 'cannot\topen %s' "$(cut -f2)" >&2; exit 1"#;
     let _worker = work(&cluster, &["q", "--", "sh", "-c", script], Stdio::null());
 
@@ -172,7 +249,7 @@ fn count_with(cluster: &Cluster, option: &str, text: &str) -> u64 {
 #[test]
 fn discarded_jobs_come_back_from_a_backup_as_they_were() {
     let (cluster, node) = one();
-    ok(&cluster, "push q --job-attempts 1", "lost-failed\n");
+    ok(&cluster, "push q --attempts 1", "lost-failed\n");
     ok(&cluster, "push q --retry-after 1h..1h", "lost-retrying\n");
     let worker = work(&cluster, &["q", "--", "false"], Stdio::null());
     until("both have failed", || count(&cluster, "failed") == 1 && count(&cluster, "delayed") == 1);
@@ -298,7 +375,7 @@ fn a_selection_that_cannot_be_honoured_changes_nothing() {
 fn a_running_job_has_its_worker_and_a_cancelled_batch_names_its_follow_up() {
     let (cluster, _node) = one();
     ok(&cluster, &format!("push q --attempts 1 --id {ID}"), "hangs\n");
-    ok(&cluster, &format!("push q --id {}", JobId(ID.0 + 1)), "hangs too\n");
+    ok(&cluster, &format!("push q --attempts 1 --id {}", JobId(ID.0 + 1)), "hangs too\n");
     let worker = work(
         &cluster,
         &["q", "--name", "bob", "--at-once", "2", "--", "sleep", "600"],
@@ -318,11 +395,11 @@ fn a_running_job_has_its_worker_and_a_cancelled_batch_names_its_follow_up() {
     assert_said(&jobs(&cluster, "--contains too --discard all"), 0, "spares 1 running job");
 
     ok(&cluster, &format!("push q --batch {ID} --after 1h"), "1\n2\n");
-    ok(&cluster, &format!("push report --after-batch {ID}"), "end\n");
+    ok(&cluster, &format!("push report --after-batch {ID} --even-if-incomplete"), "end\n");
     assert_said(
         &jobs(&cluster, &format!("--batch {ID} --cancel all --dry-run")),
         0,
-        "may release the follow-up",
+        &format!("of the batch {ID} may be released"),
     );
     assert_said(&jobs(&cluster, "--contains 1 --cancel all"), 0, "after the end of 1 more job");
     assert_said(&jobs(&cluster, &format!("--batch {ID} --cancel all")), 0, "is released");
@@ -332,31 +409,37 @@ fn a_running_job_has_its_worker_and_a_cancelled_batch_names_its_follow_up() {
 }
 
 #[test]
-fn a_change_without_a_selection_names_the_follow_up_that_it_releases() {
+fn a_change_without_a_selection_names_the_follow_up_that_it_fails() {
     let (cluster, _node) = one();
-    for (batch, action, said, fate) in [
-        (JobId(1), "--discard all", "2 jobs discarded\n", "is released"),
-        (JobId(2), "--group g --cancel all", "2 jobs cancelled\n", "released"),
+    for (batch, action, said) in [
+        (JobId(1), "--discard all", "2 jobs discarded\n"),
+        (JobId(2), "--group g --cancel all", "2 jobs cancelled\n"),
     ] {
         ok(&cluster, &format!("push q --batch {batch} --group g"), "1\n2\n");
         ok(&cluster, &format!("push report --after-batch {batch}"), "end\n");
 
         let ended = jobs(&cluster, action);
         assert_eq!(ended.out, said);
-        assert_said(&ended, 0, &format!("in 'report' of the batch {batch}"));
-        assert_said(&ended, 0, fate);
+        assert_said(&ended, 0, &format!("in 'report' of the batch {batch} fails"));
     }
+
+    let failed = until("both follow-ups have failed", || {
+        let failed = json(&cluster, "jobs report --state failed --json");
+        (failed.as_array()?.len() == 2).then_some(failed)
+    });
+    let forced = format!("jobs report --retry {}", failed[0]["id"].as_str().unwrap());
+    assert_eq!(ok(&cluster, &forced, "").out, "1 job requeued\n");
 }
 
 #[test]
-fn the_deletion_of_a_queue_names_the_follow_up_that_it_releases() {
+fn the_deletion_of_a_queue_names_the_follow_up_that_it_fails() {
     let (cluster, _node) = one();
     ok(&cluster, &format!("push q --batch {ID}"), "1\n2\n");
     ok(&cluster, &format!("push report --after-batch {ID}"), "end\n");
 
     let deleted = jobs(&cluster, "--delete");
     assert_eq!(deleted.out, "queue deleted, 2 jobs discarded\n");
-    assert_said(&deleted, 0, &format!("in 'report' of the batch {ID}"));
+    assert_said(&deleted, 0, &format!("in 'report' of the batch {ID} may fail"));
 }
 
 #[test]

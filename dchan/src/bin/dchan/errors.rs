@@ -56,5 +56,11 @@ pub(crate) fn change_failure(error: QueueError) -> Failure {
 
 /// Returns the failure for a request that the leader has refused, or has not answered.
 pub(crate) fn client_failure(error: ClientError) -> Failure {
+    if matches!(error, ClientError::MixedDelays) {
+        return refusal(
+            "some of these jobs wait for a retry, and others were pushed or snoozed for later: say which are to run, with \
+             --retrying or --scheduled; nothing has changed",
+        );
+    }
     change_failure(error.into())
 }

@@ -6,7 +6,7 @@ use dchan::{
     JobId, JobStatus, Namespace, Node, QueueError,
     internal::{self, JobView},
 };
-use dchan_jobs::internal::WorkerSearch;
+use dchan_jobs::internal::{JobCause, WorkerSearch};
 use dchan_report::internal::Text;
 use serde::Serialize;
 
@@ -52,6 +52,8 @@ struct Details {
     failed_ago: Option<u64>,
     expires_in: Option<u64>,
     reason: Option<String>,
+    /// What kind of end `reason` describes.
+    cause: Option<JobCause>,
     headers: BTreeMap<String, String>,
     text: Option<String>,
 }
@@ -180,6 +182,7 @@ impl From<JobView> for Details {
             failed_ago: failed_ago.map(|time| time.as_secs()),
             expires_in: job.expires_in.map(|time| time.as_secs()),
             reason: job.reason,
+            cause: job.cause,
             headers: BTreeMap::new(),
             text: None,
         }

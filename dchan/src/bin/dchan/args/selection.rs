@@ -41,18 +41,21 @@ pub(crate) struct ScanArgs {
     /// Select the members of this batch
     #[arg(long, value_name = "ID", value_parser = job_id, help_heading = SELECT)]
     batch: Option<JobId>,
-    /// Select the jobs that were pushed at least this long ago, such as 30d
+    /// Select the jobs that were pushed at least this long ago, such as 30d. A failed job's age counts from its failure
     #[arg(long, value_name = "TIME", value_parser = age, help_heading = SELECT)]
     older_than: Option<Duration>,
-    /// Select the jobs that were pushed less than this long ago
+    /// Select the jobs that were pushed, or have failed for good, less than this long ago
     #[arg(long, value_name = "TIME", value_parser = age, help_heading = SELECT)]
     newer_than: Option<Duration>,
-    /// Select the jobs that have failed for good at least this long ago, such as 30d
-    #[arg(long, value_name = "TIME", value_parser = age, help_heading = SELECT)]
+    /// The same as `--state failed --older-than TIME`.
+    #[arg(long, value_name = "TIME", value_parser = age, hide = true)]
     failed_for: Option<Duration>,
-    /// Select the delayed jobs that wait after a failed attempt, and not those that were pushed or snoozed for later
+    /// Select the delayed jobs that wait after a failed attempt
     #[arg(long, help_heading = SELECT)]
     retrying: bool,
+    /// Select the delayed jobs that were pushed or snoozed for later
+    #[arg(long, conflicts_with = "retrying", help_heading = SELECT)]
+    scheduled: bool,
     /// Print the number of jobs that would be listed, exported or changed, and a few of them. Nothing changes
     #[arg(long, help_heading = SELECT)]
     pub(crate) dry_run: bool,
@@ -100,6 +103,7 @@ impl JobsArgs {
             self.scan.newer_than.map(Condition::NewerThan),
             self.scan.failed_for.map(Condition::FailedFor),
             self.scan.retrying.then_some(Condition::Retrying),
+            self.scan.scheduled.then_some(Condition::Scheduled),
         ];
         conditions.into_iter().flatten().collect()
     }

@@ -55,8 +55,12 @@ pub(super) async fn run(
 ) -> Result<(), Failure> {
     let mut scan = Scan::new(client, selection.clone());
     let ended = change_pages(&mut scan, change, stop).await;
-    if ended.is_ok() {
-        explain_omissions(client, selection, change, &scan, stop).await;
+    match ended {
+        Ok(()) => explain_omissions(client, selection, change, &scan, stop).await,
+        Err(EarlyEnd::Failed(error @ ClientError::MixedDelays)) => {
+            return Err(client_failure(error));
+        }
+        Err(_) => {}
     }
 
     let ScanProgress { changed, follow_ups, .. } = scan.progress().clone();
@@ -185,8 +189,8 @@ impl Tally {
         for (job, fate) in follow_ups.iter().zip(join_all(asking).await) {
             let fate = match fate {
                 Some(Ok(fate)) => fate,
-                Some(Err(error)) => format!("may be released: {error}"),
-                None => "may be released".into(),
+                Some(Err(error)) => format!("{}: {error}", possible_fate(job)),
+                None => possible_fate(job).into(),
             };
             warn!(target: TARGET, "{} {fate}", name_of(job));
         }
@@ -201,6 +205,12 @@ impl Tally {
         // The selection may have included the follow-up itself.
         if client.job_status(&job.queue, job.id).await? == JobStatus::Cancelled {
             return Ok("is removed too".into());
+        }
+        if !job.even_if_incomplete {
+            return Ok(format!(
+                "fails, because the batch is incomplete: after the end of the batch, `--retry {}` runs it anyway",
+                job.id
+            ));
         }
 
         let unended = client.batch_counts(job.batch).await?.filter(|counts| !counts.has_ended);
@@ -247,9 +257,18 @@ async fn with_grace<T>(work: impl Future<Output = T>, stop: &Stop) -> Option<T> 
 /// Names the follow-ups that wait for jobs whose removal is not certain.
 pub(super) fn warn_of_follow_ups(follow_ups: &[WaitingFollowUp]) {
     for job in follow_ups {
-        warn!(target: TARGET, "this may release {}", name_of(job));
+        warn!(target: TARGET, "{} {}", name_of(job), possible_fate(job));
     }
     warn_if_more(follow_ups);
+}
+
+/// Says what the removal of members can do to a follow-up.
+fn possible_fate(job: &WaitingFollowUp) -> &'static str {
+    if job.even_if_incomplete {
+        "may be released"
+    } else {
+        "may fail"
+    }
 }
 
 fn warn_if_more(follow_ups: &[WaitingFollowUp]) {
@@ -324,7 +343,7 @@ pub(super) async fn warn_of_scheduled(
     let scheduled = scan.progress().matched as u64;
     if scheduled > 0 {
         let jobs = plural::count(scheduled, "scheduled job");
-        warn!(target: TARGET, "--run-now spares {jobs}, pushed or snoozed for later: it runs those only without --reason and --retrying");
+        warn!(target: TARGET, "--run-now spares {jobs}, pushed or snoozed for later: --scheduled selects those");
     }
     scheduled > 0
 }

@@ -5,7 +5,7 @@ use dchan::{
     internal::{name_with_addr, node_name},
 };
 use dchan_core::NodeEntry;
-use dchan_jobs::internal::{JobView, WorkerSearch};
+use dchan_jobs::internal::{JobCause, JobView, WorkerSearch};
 use serde::Serialize;
 
 use super::{format_seconds, seconds_since};
@@ -13,9 +13,6 @@ use crate::{
     escape::{Escaped, Excerpt, Quoted},
     table::Table,
 };
-
-/// The beginning of the reason that a queue gives for a job that no worker could read.
-const UNREADABLE_REASON: &str = "no free worker can read it";
 
 const HEAD: [&str; 12] = [
     "JOB", "STATE", "PRIORITY", "GROUP", "TOPIC", "BATCH", "ATTEMPTS", "AGE", "RUNTIME", "WORKER",
@@ -33,6 +30,11 @@ pub(super) struct JobRow {
     age: u64,
     due_in: u64,
     reason: Option<String>,
+    /// What kind of end `reason` describes.
+    cause: Option<JobCause>,
+    /// Why a worker cannot decode the job. This is kept out of `reason`, because `--reason` would not find it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    why_unreadable: Option<String>,
     unique: Option<String>,
     /// This and the next five fields are left out where they have their defaults.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -83,6 +85,8 @@ impl JobRow {
             age: seconds_since(job.pushed_at),
             due_in: job.due_in.as_secs(),
             reason: job.reason,
+            cause: job.cause,
+            why_unreadable: None,
             unique: job.unique,
             priority,
             group: job.group,
@@ -101,7 +105,7 @@ impl JobRow {
     /// Returns the cells of this job's row in a [`JobTable`].
     fn cells(&self) -> [String; HEAD.len()] {
         let state = match self.state {
-            _ if self.after_batch.is_some() => "after batch".into(),
+            JobState::Delayed if self.after_batch.is_some() => "after batch".into(),
             JobState::Delayed => format!("in {}", format_seconds(self.due_in)),
             state => format!("{state:?}").to_lowercase(),
         };
@@ -130,7 +134,7 @@ impl JobRow {
     }
 
     fn is_unreadable(&self) -> bool {
-        self.reason.as_ref().is_some_and(|reason| reason.starts_with(UNREADABLE_REASON))
+        self.cause == Some(JobCause::Unreadable)
     }
 
     fn needs_column(&self, column: &str) -> bool {
@@ -200,9 +204,9 @@ pub(super) async fn why_unreadable(
     Some(trouble.why)
 }
 
-/// Gives the jobs that no worker can read this more precise reason.
+/// Adds this explanation to the jobs that no worker can read.
 pub(super) fn explain_unreadable(rows: &mut [JobRow], why: &str) {
     for row in rows.iter_mut().filter(|row| row.is_unreadable()) {
-        row.reason = Some(why.into());
+        row.why_unreadable = Some(why.into());
     }
 }

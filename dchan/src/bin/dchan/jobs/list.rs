@@ -53,7 +53,6 @@ pub(super) async fn show(
         text += &JobTable::default().add(&rows);
     }
 
-    // The table keeps the stored reason, because `--reason` finds only that.
     if let Some(why) = &why_unreadable {
         text += &format!("\nWhy no worker can read them: {}\n", Escaped(why));
     }

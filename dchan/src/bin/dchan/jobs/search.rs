@@ -98,6 +98,10 @@ impl<'a> Search<'a> {
         affected.conditions.extend(change.map(Condition::Allows));
 
         let mut scan = Scan::new(client, affected.clone());
+        if change == Some(Change::RunNow) {
+            scan.check_run_now().await.map_err(client_failure)?;
+        }
+
         let mut jobs = Vec::new();
         while !scan.is_over() && jobs.len() < DRY_RUN_JOBS {
             jobs.extend(self.next_rows(&mut scan, DRY_RUN_JOBS - jobs.len()).await?);
