@@ -122,16 +122,10 @@ fn keys_that_make_different_jobs_duplicates_get_a_warning() {
     for (args, input, warning) in [
         ("push q --unique k", "a\nb\n", "the same key, so they are skipped"),
         ("push q --unique k --replace", "a\nb\n", "each replaces the one before"),
-        (&format!("push other --id {ID}"), "a\nb\n", "--ids gives each its own"),
         (&format!("push q --after-batch {ID}"), "b\n", "its one follow-up"),
-        ("push q --unique null", "a\n", "never set"),
-        (&format!("publish t --ids {NIL}"), "a\n", "never set"),
     ] {
         assert_said(&ok(&cluster, args, input), warning);
     }
-
-    let worker = work(&cluster, &["idle", "--", "sh", "-c", ""], Stdio::null());
-    assert!(worker.stderr().contains("the script after -c is empty"));
 }
 
 /// Sends a request to the HTTP API, and returns the whole response. Each of `headers` ends with a line break.
@@ -151,7 +145,7 @@ fn ask(addr: &str, request: &str, headers: &str, body: &str) -> String {
 }
 
 #[test]
-fn the_api_ignores_no_filter_and_warns_of_doubtful_keys() {
+fn the_api_ignores_no_filter_and_refuses_doubtful_keys() {
     let cluster = Cluster::of::<1>();
     let addr = free_addresses::<1>().remove(0);
     let mut program = cluster.program();
@@ -170,9 +164,9 @@ fn the_api_ignores_no_filter_and_warns_of_doubtful_keys() {
         ("POST /queues/q/groups/g/retry?count=1", "", "", "400 Bad Request"),
         (&format!("DELETE /queues/q/jobs/{ID}?state=waiting"), "", "", "400 Bad Request"),
         ("DELETE /queues/q/jobs/", "", "", "405 Method Not Allowed"),
-        ("POST /queues/q/jobs?unique=k", "", "1", "has failed, so nothing runs"),
+        ("POST /queues/q/jobs?unique=k", "", "1", "201 Created"),
         (&format!("DELETE /queues/q/jobs/{ID}"), "", "{}", "the body has no effect"),
-        ("POST /queues/r/jobs", "idempotency-key: undefined\r\n", "1", "never set"),
+        ("POST /queues/r/jobs", "idempotency-key: undefined\r\n", "1", "400 Bad Request"),
         // A request may be repeated at a node of another release, so the id that its key gives must never change.
         (
             "POST /queues/a%2Fb/jobs",
@@ -180,8 +174,8 @@ fn the_api_ignores_no_filter_and_warns_of_doubtful_keys() {
             "1",
             "261388ea603b41232f9fbe1b4960e9c2",
         ),
-        ("POST /queues/r/jobs?unique=None", "", "1", "never set"),
-        (&format!("POST /topics/t?id={NIL}"), "", "1", "never set"),
+        ("POST /queues/r/jobs?unique=None", "", "1", "400 Bad Request"),
+        (&format!("POST /topics/t?id={NIL}"), "", "1", "400 Bad Request"),
     ] {
         let response = ask(&addr, request, headers, body);
         assert!(response.contains(expected), "{request}: {response}");

@@ -29,7 +29,7 @@ fn sent(
     code: i32,
 ) -> (Vec<u8>, String) {
     let to = cluster.path("received");
-    let mut recv = cluster.recv(&to, &["--json", "--until-done"]);
+    let mut recv = cluster.recv(&to, &["--until-done"]);
     let said = run(cluster, &[&["send", "lines"], options].concat(), input, code);
     recv.ends_with(0);
     (fs::read(to).unwrap(), said)

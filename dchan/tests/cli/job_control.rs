@@ -145,10 +145,10 @@ fn other_schedules_are_removed_unless_a_name_to_retain_is_misspelt() {
 #[test]
 fn a_group_is_listed_limited_and_cancelled() {
     let (cluster, _node) = one();
-    ok(&cluster, "push q --attempts 25 --group a", "1\n2\n");
+    ok(&cluster, "push q --group a", "1\n2\n");
     ok(
         &cluster,
-        "push q --group b --job-attempts 300 --retry-after 1s..1m --at 2100-01-01T00:00:00+01:00",
+        "push q --group b --attempts 300 --retry-after 1s..1m --at 2100-01-01T00:00:00+01:00",
         "3\n",
     );
     assert_eq!(each(&json(&cluster, "jobs q --group b --json"), "state"), json!(["Delayed"]));

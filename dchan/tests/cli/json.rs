@@ -82,7 +82,7 @@ async fn values_are_shown_as_json_and_texts_as_they_are() {
     let cluster = Cluster::start();
     let node = join(&cluster).await;
     let (mut tap, seen) = run_into(&cluster, &["tap", "jobs", "--count", "8"], "seen");
-    let (mut recv, got) = run_into(&cluster, &["recv", "jobs", "--json", "--count", "8"], "got");
+    let (mut recv, got) = run_into(&cluster, &["recv", "jobs", "--count", "8"], "got");
 
     node.sender("jobs").await.unwrap().send(order("t\x1b[2J\t\"")).await.unwrap();
     let states = node.sender("jobs").await.unwrap();
@@ -264,12 +264,12 @@ fn a_command_answers_json() {
 }
 
 #[test]
-fn a_receiver_of_lines_fails_at_its_end_if_it_has_skipped_a_value() {
+fn a_plain_receiver_prints_values_as_well_as_lines() {
     let cluster = Cluster::start();
-    let (mut recv, got) = run_into(&cluster, &["recv", "jobs", "--count", "1"], "got");
-    send(&cluster, &["--json"], "{\"a\": 1}\n").ends_with(1);
+    let (mut recv, got) = run_into(&cluster, &["recv", "jobs", "--count", "2"], "got");
+    send(&cluster, &["--json"], "{\"a\": 1}\n").ends_with(0);
     send(&cluster, &[], "line\n").ends_with(0);
 
-    recv.ends_with(1);
-    assert_eq!(fs::read_to_string(got).unwrap(), "line\n");
+    recv.ends_with(0);
+    assert_eq!(fs::read_to_string(got).unwrap(), "{\"a\":1}\nline\n");
 }

@@ -64,8 +64,9 @@ fn a_server_logs_a_few_failures_and_counts_the_others() {
 #[test]
 fn so_does_a_receiver_of_messages_that_it_cannot_decode() {
     let cluster = Cluster::start();
-    let recv = cluster.run(&["recv", "jobs"], Stdio::null(), Stdio::null()).ready();
-    send(&cluster, &["--json"], &"{\"a\": 1}\n".repeat(40)).ends_with(1);
+    let args = ["recv", "jobs", "--dead-letters"];
+    let recv = cluster.run(&args, Stdio::null(), Stdio::null()).ready();
+    send(&cluster, &["--json", "--keyed", "a"], &"{\"a\": 1}\n".repeat(40)).ends_with(1);
     let (_, suppressed) = logged_and_suppressed(recv, "");
     assert_eq!(suppressed, 35);
 }

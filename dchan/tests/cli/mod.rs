@@ -6,6 +6,8 @@
 #[cfg(unix)]
 mod accidents;
 #[cfg(unix)]
+mod answers;
+#[cfg(unix)]
 mod backups;
 mod binary;
 #[cfg(unix)]
@@ -60,6 +62,8 @@ mod open_files;
 mod outbox;
 #[cfg(unix)]
 mod paths;
+#[cfg(unix)]
+mod placeholders;
 #[cfg_attr(not(unix), allow(dead_code, unused_imports, reason = "most of its users need Unix"))]
 mod process;
 #[cfg(target_os = "linux")]
@@ -70,6 +74,8 @@ mod queue_files;
 mod queues;
 #[cfg(unix)]
 mod replicated;
+#[cfg(unix)]
+mod safe_pushes;
 mod secrets;
 mod secure;
 #[cfg(unix)]

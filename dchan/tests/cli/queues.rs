@@ -10,16 +10,11 @@ use crate::cli::{
 
 /// Pushes these lines, and returns the end of what it says.
 fn push(cluster: &Cluster, options: &[&str], jobs: &[u8]) -> String {
-    push_saying(cluster, options, jobs).lines().last().unwrap().into()
-}
-
-/// Pushes these lines, and returns all that it says.
-fn push_saying(cluster: &Cluster, options: &[&str], jobs: &[u8]) -> String {
     let args = [&["push", "jobs"], options].concat();
     let mut push = cluster.run(&args, Stdio::piped(), Stdio::null());
     push.child.stdin.take().unwrap().write_all(jobs).unwrap();
     push.ends_with(0);
-    push.stderr()
+    push.stderr().lines().last().unwrap().into()
 }
 
 /// What `dchan jobs` writes.
@@ -132,22 +127,6 @@ fn lines_are_queued_in_their_order_and_can_be_discarded_together() {
     assert_eq!(jobs(&cluster, &["jobs", "--discard", "waiting"]), "999 jobs discarded\n");
     assert_eq!(jobs(&cluster, &["jobs", "--delete"]), "queue deleted, 1 job discarded\n");
     assert_eq!(jobs(&cluster, &[]), "There is no queue.\n");
-}
-
-#[test]
-fn push_warns_of_what_it_does_to_other_jobs_and_of_a_failed_job_with_its_key() {
-    let cluster = Cluster::start_with_data();
-    let said = push_saying(&cluster, &["--attempts", "3", "--unique", "key"], b"monday");
-    assert!(!said.contains("WARN"), "{said}");
-    let said = push_saying(&cluster, &["--attempts", "1"], b"other");
-    assert!(said.contains("from 3 to 1, also for the 1 job in it"), "{said}");
-    let _work = work_script(&cluster, &[], "exit 1");
-    until("both have failed", || counts(&cluster) == [0, 0, 0, 2]);
-    let said = push_saying(&cluster, &["--unique", "key"], b"tuesday");
-    assert!(
-        said.contains("has failed and still has the key") && said.contains("known=1"),
-        "{said}"
-    );
 }
 
 #[test]

@@ -414,18 +414,6 @@ fn as_many_jobs_are_listed_as_are_asked_for() {
 }
 
 #[test]
-fn options_that_can_hardly_be_meant_get_a_warning() {
-    let (cluster, _node) = one();
-    for (args, warning) in [
-        ("push q --unique=", "the unique key is empty"),
-        ("push q --after 1h --expires-after 1m", "expires before its delay ends"),
-    ] {
-        let ended = ok(&cluster, args, "a\n");
-        assert!(ended.err.contains(warning), "{ended:?}");
-    }
-}
-
-#[test]
 fn the_founder_that_a_rolled_back_majority_contradicts_rejoins_and_keeps_the_lost_jobs() {
     let (cluster, nodes) = three();
     ok(&cluster, "push q", "first\n");

@@ -59,11 +59,11 @@ fn events_reach_each_subscriber_once_and_keep_their_topic() {
 #[test]
 fn a_corrected_input_completes_its_batch_and_the_wait_outlives_the_leader() {
     let (cluster, mut nodes) = three();
-    let push = format!("push rows --json --attempts 1 --ids {ID} --remember 1h --batch {ID}");
+    let push = format!("push rows --json --attempts 1 --ids {ID} --batch {ID}");
     assert_said(&run(&cluster, &push, "0\n\noops\n2\n"), 1, "repeat the whole input");
     assert_said(&run(&cluster, &push, "0\n1\n2\n"), 0, "skipped 2 messages as known");
 
-    let close = format!("push rows --after-batch {ID}");
+    let close = format!("push rows --after-batch {ID} --even-if-incomplete");
     assert_said(&run(&cluster, &close, "8\n9\n"), 2, "line 2 is a second one");
     ok(&cluster, &close, "3\n");
     let jobs = json(&cluster, "jobs rows --json");
@@ -106,7 +106,7 @@ fn only_a_batch_that_is_over_is_forgotten() {
     ok(&cluster, &format!("push sums --after-batch {empty}"), "sum\n");
     ok(&cluster, &format!("batch {empty} --wait"), "");
 
-    ok(&cluster, "jobs sums --discard waiting", "");
+    ok(&cluster, "jobs sums --discard all", "");
     assert_eq!(ok(&cluster, &format!("batch {ID} --forget"), "").out, "forgotten\n");
     assert_eq!(ok(&cluster, "batch --forget-all", "").out, "1 batch forgotten\n");
 }

@@ -88,6 +88,8 @@ fn wrong_usage_is_named() {
         (&["push", "q", "--ids", ID, "--id", ID], "--ids"),
         (&["push", "q", "--after-batch", ID, "--after", "1s"], "--after <TIME>"),
         (&["push", "q", "--after-batch", ID], "the input has none"),
+        (&["push", "q", "--even-if-incomplete"], "needs --after-batch"),
+        (&["jobs", "q", "--retrying", "--scheduled"], "cannot be used with"),
         (&["publish", "order.*"], "<TOPIC>"),
         (&["publish", "t", "--remember", "1h"], "--ids"),
         (&["jobs", "q", "--subscribe", "a.>.b"], "--subscribe"),

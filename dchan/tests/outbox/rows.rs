@@ -95,7 +95,7 @@ async fn each_column_reaches_the_job_and_texts_stay_text() {
 
 #[tokio::test]
 async fn bad_rows_get_their_errors_and_large_ones_keep_their_places() {
-    const BAD: [(&str, &str, &str); 13] = [
+    const BAD: [(&str, &str, &str); 15] = [
         ("job", "'1'", "exactly one"),
         ("queue, topic, job", "'q', 't', '1'", "exactly one"),
         ("queue, job", "repeat('q', 9000), '1'", "`queue`"),
@@ -108,6 +108,8 @@ async fn bad_rows_get_their_errors_and_large_ones_keep_their_places() {
         ("queue, job", "'q', (repeat('[', 200) || repeat(']', 200))::jsonb", "nested too deeply"),
         ("queue, job, run_at", "'q', '1', 'infinity'", "`run_at`"),
         ("queue, job, headers", "'q', '1', '{\"dchan.topic\": \"t\"}'", "reserved"),
+        ("queue, job, unique_key", "'q', '1', 'undefined'", "key"),
+        ("queue, job, unique_key", "'q', '1', ' '", "key"),
         ("queue, job, priority", "'q', '1', 'urgent'", "`priority`"),
     ];
     let Some((server, database)) = Postgres::start().await else {
@@ -173,6 +175,30 @@ async fn refused_rows_wait_in_their_order_and_hold_up_no_others() {
     until_left(&database, 0).await;
     assert_eq!(ids(&node, "full").await, Vec::from_iter(1..=1500));
     assert_eq!(ids(&node, "stock").await, [1, 2, 3].map(|id| JobId(id).child("order.placed").0));
+}
+
+#[tokio::test]
+async fn a_failed_job_neither_swallows_a_row_with_its_key_nor_fills_the_queue() {
+    let Some((server, database)) = Postgres::start().await else {
+        return;
+    };
+    let (_cluster, node) = start_node().await;
+    let queue = node.jobs::<u32>("q").at_most(1).await.unwrap();
+    let mut worker = node.worker::<u32>("q").await.unwrap();
+    tokio::spawn(node.outbox(server.url()).run());
+
+    for number in 1..=2 {
+        let statement = format!(
+            "INSERT INTO dchan_outbox (queue, unique_key, attempts, job) VALUES ('q', 'k', 1, '{number}')"
+        );
+        database.batch_execute(&statement).await.unwrap();
+        let job = soon("the job", worker.recv()).await.unwrap().unwrap();
+        assert_eq!(*job, number);
+
+        job.fail("its only attempt");
+        let has_failed = async || queue.counts().await.unwrap().failed == number as usize;
+        WAIT.until_async("the job has failed", has_failed).await;
+    }
 }
 
 #[tokio::test]

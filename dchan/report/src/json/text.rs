@@ -9,10 +9,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use serde::{
-    Deserialize, Deserializer,
-    de::{self, Visitor},
-};
+use serde::{Deserialize, Deserializer, de::Visitor};
 
 use super::{JsonWriter, WithTextForms};
 
@@ -26,8 +23,6 @@ static STYLE: OnceLock<Style> = OnceLock::new();
 /// A deviation from the usual way to read a [`Text`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Style {
-    /// A message of another type than a text or bytes is an error.
-    OnlyTexts,
     /// Uuids and addresses are strings.
     TextForms,
     /// Each message is a [`JsonLine`], with uuids and addresses as strings.
@@ -109,14 +104,10 @@ impl From<Bytes> for Text {
 impl<'de> Deserialize<'de> for Text {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
         let text = match STYLE.get() {
-            None | Some(Style::OnlyTexts) => TextOrJson::deserialize(from)?.0,
+            None => TextOrJson::deserialize(from)?.0,
             Some(Style::TextForms) => WithTextForms::<TextOrJson>::deserialize(from)?.0.0,
             Some(Style::OnlyJson) => WithTextForms::<JsonLine>::deserialize(from)?.0.0,
         };
-
-        if text.is_json() && STYLE.get() == Some(&Style::OnlyTexts) {
-            return Err(de::Error::custom("it is neither text nor bytes: `--json` shows it"));
-        }
         Ok(text)
     }
 }

@@ -17,6 +17,7 @@ mod node;
 mod outbox;
 mod path;
 mod publish;
+mod pushes;
 mod queue;
 mod removed;
 mod schedule;
@@ -26,7 +27,6 @@ mod serve;
 mod tag;
 mod timeout;
 mod top;
-mod unset;
 mod variables;
 mod web;
 #[cfg(unix)]
@@ -35,10 +35,10 @@ mod work;
 use std::{path::PathBuf, time::Duration};
 
 use clap::{Parser, Subcommand};
-use dchan::Namespace;
+use dchan::{Namespace, internal::duration};
 use dchan_core::internal::{check_pattern, check_subject};
 
-use self::timeout::TimeoutArgs;
+use self::timeout::{JOIN_TIMEOUT, TimeoutArgs};
 #[cfg(unix)]
 pub(crate) use self::{addr::trimmed, serve::ServeArgs, work::WorkArgs};
 pub(crate) use self::{
@@ -92,8 +92,8 @@ pub(crate) enum Command {
     ///
     /// pushed=N known=N returned=N
     ///
-    /// `known` counts jobs that were skipped because their --unique key or id is already in the queue. `returned` counts
-    /// lines that were read but not pushed.
+    /// `known` counts jobs that were skipped because their --unique key or id is taken. `returned` counts lines
+    /// that were read but not pushed.
     #[command(after_help = help::PUSH, override_usage = "dchan push <NAME> [OPTIONS]")]
     Push(PushArgs),
     /// Publish each line of stdin as an event, which becomes a job in each queue that subscribes to its topic
@@ -130,7 +130,8 @@ pub(crate) enum Command {
     ///
     /// `dchan push --batch` adds members, and `dchan push --after-batch` closes the batch. It ends when it is closed and
     /// no member is waiting, delayed or running, and is kept for 7 days after that. `removed` counts the members that were
-    /// cancelled, discarded, replaced or expired.
+    /// cancelled, discarded, replaced or expired. If a member has failed or was removed, the follow-up fails too. It waits
+    /// again when a failed member is retried, and `dchan jobs NAME --retry ID` runs it in any case.
     #[command(after_help = help::BATCH, override_usage = "dchan batch <ID | --forget-all> [OPTIONS]")]
     Batch(BatchArgs),
     /// Add a job to a queue at fixed times, or list or remove such schedules
@@ -148,7 +149,8 @@ pub(crate) enum Command {
     /// Monitor the cluster in a browser
     ///
     /// Prints the URL of the dashboard and serves it until the command is stopped. It is reachable only from this
-    /// machine.
+    /// machine. With DCHAN_HTTP_TOKEN in the environment, the page asks for that token as a password. Otherwise, with
+    /// certificates, the URL has a new token that opens only the page.
     #[command(after_help = help::WEB)]
     Web(WebArgs),
     /// Send each line of stdin as a message to a channel
@@ -167,7 +169,10 @@ pub(crate) enum Command {
     Send(SendArgs),
     /// Receive messages from a channel and write them to stdout, one per line
     ///
-    /// Text and bytes are written unchanged. Typed values from Rust programs need --json, and are skipped without it.
+    /// Text and bytes are written unchanged, and other values as one line of JSON.
+    ///
+    /// A receiver that has missed broadcasts warns of the gap and goes on. Without --may-miss or --subject, its exit code
+    /// is then 1.
     ///
     /// A message is acknowledged only after its line has been written and flushed. When the command stops,
     /// unacknowledged messages go to other receivers.
@@ -273,6 +278,9 @@ pub(crate) enum CertsCommand {
         /// With --any-host or --viewer: the name of the cluster [default: $DCHAN_CLUSTER, or dchan]
         #[arg(long, value_name = "NAME", conflicts_with = "hosts", value_parser = cluster_name)]
         cluster: Option<String>,
+        /// With --any-host: let the identity expire after this time, such as 90d [default: when the CA expires]
+        #[arg(long, value_name = "TIME", value_parser = duration, requires = "any_host", conflicts_with_all = ["hosts", "viewer"])]
+        lifetime: Option<Duration>,
         #[command(flatten)]
         dir: CertsDir,
     },
@@ -321,12 +329,9 @@ pub(crate) struct RecvArgs {
     /// last tab.
     #[arg(long, conflicts_with = "files")]
     pub(crate) headers: bool,
-    /// Accept messages of any type: print strings unchanged, and other values as one line of JSON
-    ///
-    /// Without this option, typed values are skipped with a warning, and the exit code is 1. Dead letters are always
-    /// printed.
-    #[arg(long)]
-    pub(crate) json: bool,
+    /// Has no effect, because values of any type are printed.
+    #[arg(long = "json", hide = true)]
+    _json: bool,
     /// Buffer capacity (prefetch): how many messages may be buffered or in flight, up to 100000 [default: 65536]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) capacity: Option<u32>,
@@ -372,7 +377,7 @@ pub(crate) struct TapArgs {
     node: NodeArgs,
 }
 
-/// `dchan tap` runs as a `dchan recv` that receives copies, and prints messages of any type.
+/// `dchan tap` runs as a `dchan recv` that receives copies.
 impl From<TapArgs> for RecvArgs {
     fn from(tap: TapArgs) -> Self {
         let TapArgs { namespace, count, null, headers, forms, http, node } = tap;
@@ -386,7 +391,7 @@ impl From<TapArgs> for RecvArgs {
             files: Vec::new(),
             dead_letters: false,
             headers,
-            json: true,
+            _json: false,
             capacity: None,
             may_miss: false,
             no_relay: false,
@@ -442,7 +447,7 @@ pub(crate) struct SendArgs {
     /// Parse the input as JSON values, which a Rust receiver deserializes into its own type as `serde_json` would
     ///
     /// Values may be pretty-printed or one per line (JSON Lines). Blank lines and byte order marks are skipped, and
-    /// UTF-16 is converted. Invalid JSON is not sent, and counts as returned.
+    /// UTF-16 is converted. Invalid JSON, or an integer beyond 64 bits, is not sent, and counts as returned.
     #[arg(long)]
     pub(crate) json: bool,
     /// With --json: partition by this field, so that messages with the same value go to one receiver, in order. Write a
@@ -512,6 +517,28 @@ impl Command {
             Self::List(args) => args.timeout.timeout,
             _ => None,
         }
+    }
+
+    /// Keeps a command that ends by itself from waiting for a cluster for ever, so that a script sees the outage. A
+    /// `--timeout` takes the place of that limit. `call`, `founders` and `top --once` have limits of their own.
+    fn limit_joining(&mut self) {
+        if self.timeout().is_some() {
+            return;
+        }
+
+        let node = match self {
+            Self::Send(args) => &mut args.node,
+            Self::Push(args) => &mut args.node,
+            Self::Publish(args) => &mut args.node,
+            Self::Batch(args) => &mut args.node,
+            Self::Jobs(args) => &mut args.node,
+            Self::Schedule(args) => &mut args.node,
+            Self::Backup(args) => &mut args.node,
+            Self::Restore(args) => &mut args.node,
+            Self::List(args) => &mut args.node,
+            _ => return,
+        };
+        node.join_timeout = Some(JOIN_TIMEOUT);
     }
 }
 

@@ -5,7 +5,7 @@ use std::{fmt, sync::LazyLock, time::Duration};
 use dchan::core::LogLimit;
 use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;
-use tracing::{debug, warn};
+use tracing::{debug, error, warn};
 use tracing_subscriber::{
     EnvFilter, Layer,
     field::RecordFields,
@@ -76,6 +76,14 @@ pub(crate) fn warn_limited(kind: &'static str, line: fmt::Arguments<'_>) {
     // `held` counts the lines of this kind that were suppressed before this one.
     match LIMIT.pass(kind) {
         Some(held) => warn!(target: TARGET, suppressed = held.lines(), "{line}"),
+        None => debug!(target: TARGET, "{line}"),
+    }
+}
+
+/// Logs that a message of the input cannot be used. Beyond the rate limit, the line has the level `debug`.
+pub(crate) fn report_invalid_input(line: fmt::Arguments<'_>) {
+    match LIMIT.pass("invalid input") {
+        Some(held) => error!(target: TARGET, suppressed = held.lines(), "{line}"),
         None => debug!(target: TARGET, "{line}"),
     }
 }

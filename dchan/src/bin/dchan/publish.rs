@@ -12,7 +12,7 @@ use crate::{
     log::TARGET,
     node::{give_up_when_cut_off, shut_down, start_with_http},
     payload::Payload,
-    push_input::PushInput,
+    push_input::{PushInput, payload_of},
     push_session::{Counted, NotPushed, PushSession, PushTarget, Pushing},
     stop::Stop,
 };
@@ -69,7 +69,7 @@ impl PushTarget for Publisher {
     type Outcome = Published;
 
     fn push(&mut self, message: Bytes, id: Option<JobId>) -> Result<Pushing<Published>, String> {
-        let event = Payload::read(message, self.args.input.json, None)?;
+        let event = payload_of(message, &self.args.input)?;
         let publish = self.publish(event, id);
         Ok(async move { publish.await.map_err(NotPushed::from) }.boxed())
     }

@@ -15,14 +15,14 @@ use bytes::Bytes;
 use dchan::{JobId, PushError};
 use dchan_jobs::internal::{as_list, list_has_stopped, stop_list};
 use futures::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
-use tracing::{error, warn};
+use tracing::warn;
 
 use crate::{
     escape::Escaped,
     exit::{Exit, Failure},
     input::{Input, Source},
     lines::Line,
-    log::TARGET,
+    log::{TARGET, report_invalid_input},
     plural,
     progress::Progress,
     push_input::PushInput,
@@ -34,6 +34,8 @@ use crate::{
 const MAX_IN_FLIGHT: usize = 256;
 /// Jobs above this size are pushed one at a time, which bounds the memory of those in flight.
 const LARGE_JOB: usize = 128 << 10;
+/// The summary names this many of the messages that cannot become jobs, and counts the others.
+const MAX_NAMED_INVALID: u64 = 1000;
 
 /// Where a [`PushSession`] puts the messages: a queue or a topic.
 pub(crate) trait PushTarget {
@@ -93,7 +95,9 @@ pub(crate) struct PushSession<T> {
     pushed: u64,
     /// How many messages were skipped, because the queue has a job with their unique key or id.
     known: u64,
-    /// The numbers of the messages that are certainly not in the queue.
+    /// How many messages cannot become jobs, as they are too large or malformed.
+    invalid: u64,
+    /// The numbers of the messages that are certainly not in the queue, with only the first of the invalid ones.
     left_out: Vec<u64>,
     /// The numbers of the messages that may have been stored, although no answer has confirmed it.
     unconfirmed: Vec<u64>,
@@ -147,6 +151,7 @@ impl<T: PushTarget> PushSession<T> {
             last_number: 0,
             pushed: 0,
             known: 0,
+            invalid: 0,
             left_out: Vec::new(),
             unconfirmed: Vec::new(),
             is_input_over: false,
@@ -262,7 +267,7 @@ impl<T: PushTarget> PushSession<T> {
         let message = match line {
             Line::Whole(message) => message,
             Line::TooLong => {
-                self.leave_out(&T::describe_excess());
+                self.leave_out(self.last_number, &T::describe_excess());
                 return None;
             }
         };
@@ -274,16 +279,21 @@ impl<T: PushTarget> PushSession<T> {
                 Some(push.map(move |outcome| FinishedPush { number, len, outcome }).boxed())
             }
             Err(why) => {
-                self.leave_out(&Escaped(&why).to_string());
+                self.leave_out(number, &Escaped(&why).to_string());
                 None
             }
         }
     }
 
-    /// Logs and records that the message that was read last is not pushed.
-    fn leave_out(&mut self, why: &str) {
-        error!(target: TARGET, "{} {why}; it is not {}", self.input.source.name(self.last_number), T::VERB);
-        self.left_out.push(self.last_number);
+    /// Logs and records that a message cannot become a job.
+    fn leave_out(&mut self, number: u64, why: &str) {
+        let name = self.input.source.name(number);
+        report_invalid_input(format_args!("{name} {why}; it is not {}", T::VERB));
+
+        self.invalid += 1;
+        if self.invalid <= MAX_NAMED_INVALID {
+            self.left_out.push(number);
+        }
     }
 
     /// Counts the outcome of a push. Fails if the push had an error that later pushes would have, too.
@@ -305,18 +315,18 @@ impl<T: PushTarget> PushSession<T> {
             Err(error) => error,
         };
 
+        // A job that the founders have found too large stops the list, so it is the cause of all later errors.
+        if is_too_large && !list_has_stopped() {
+            self.leave_out(number, &format!("is refused: {error}"));
+            return Ok(());
+        }
+
         if may_be_stored {
             self.unconfirmed.push(number);
         } else {
             self.left_out.push(number);
         }
         if self.has_ended_wait && !may_be_stored {
-            return Ok(());
-        }
-
-        // A job that the founders have found too large stops the list, so it is the cause of all later errors.
-        if is_too_large && !list_has_stopped() {
-            error!(target: TARGET, "{}: {error}", self.input.source.name(number));
             return Ok(());
         }
         Err(anyhow!("{}: {error}", self.input.source.name(number)))
@@ -360,6 +370,10 @@ impl<T: PushTarget> PushSession<T> {
     /// Says which messages are not in the queue, and which may be. The text is empty if all are there.
     fn describe_missing(&mut self) -> String {
         let mut left_out = name_runs(&self.input.source, &mut self.left_out);
+        if self.invalid > MAX_NAMED_INVALID {
+            let more = plural::count(self.invalid - MAX_NAMED_INVALID, "more invalid message");
+            left_out.push(format!("{more} (-vv logs each)"));
+        }
         if !self.is_input_over {
             let unread = match self.last_number {
                 0 => "all of the input".into(),

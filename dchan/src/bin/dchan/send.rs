@@ -20,7 +20,7 @@ use anyhow::{Context, anyhow, ensure};
 use dchan::{Headers, Ledger, Node, OpenError, SendError, Sender};
 use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
-use tracing::{error, info, warn};
+use tracing::{info, warn};
 
 use crate::{
     args::SendArgs,
@@ -30,8 +30,8 @@ use crate::{
     input::{Format, Input, Source, is_stdio, largest_message},
     input_counts::InputCounts,
     lines::Line,
-    log::TARGET,
-    node::{give_up_when_cut_off, shut_down, start_with_http},
+    log::{TARGET, report_invalid_input},
+    node::{give_up_when_cut_off, shut_down, shut_down_sender, start_with_http},
     payload::Payload,
     progress::Progress,
     publisher::Publisher,
@@ -139,10 +139,13 @@ async fn open_sender(
     if let Some(key) = args.keyed.clone() {
         opening = opening.keyed(move |message: &Payload| message.field(&key));
     }
-    if args.at_least_once || args.attempts.is_some_and(|attempts| attempts > 1) {
+    if args.at_least_once {
         opening = opening.at_least_once();
     }
-    if let Some(attempts) = args.attempts {
+    // One attempt is the default of at-most-once delivery, which setting the number would turn off.
+    if let Some(attempts) = args.attempts
+        && (attempts > 1 || args.at_least_once)
+    {
         opening = opening.attempts(attempts);
     }
 
@@ -352,7 +355,7 @@ impl SendSession {
     fn report_unsendable(&self, why: &str) {
         self.counts.add_unsendable();
         let name = self.source.name(self.last_number);
-        error!(target: TARGET, "{name} {}; it is not sent", Escaped(why));
+        report_invalid_input(format_args!("{name} {}; it is not sent", Escaped(why)));
     }
 
     /// Stops the node, prints what became of the messages, and returns the exit code.
@@ -360,7 +363,7 @@ impl SendSession {
         drop(self.progress);
         drop(self.stalls);
         // The shutdown comes first, because it can still change the ledger: it drops messages that have no receiver.
-        shut_down(node).await;
+        shut_down_sender(node).await;
 
         let ledger = self.outlet.ledger();
         let sent = match &self.outlet {

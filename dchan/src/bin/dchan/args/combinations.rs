@@ -10,14 +10,14 @@ use clap::{ArgMatches, Args as _, parser::ValueSource};
 use dchan::subjects::HEADER;
 use dchan_jobs::internal::Condition;
 
-use super::{AllOrOne, Command, JobsArgs, NodeArgs, SendArgs};
+use super::{AllOrOne, Command, JobsArgs, NodeArgs, SendArgs, pushes};
 
 /// The options of `dchan jobs` that change something, and that clap allows beside `--state` or `--count`.
 const CHANGES: [&str; 8] =
     ["retry", "run-now", "discard", "cancel", "delete", "pause", "resume", "replicate"];
 
 /// The options of `dchan jobs` that apply only to a selection of jobs.
-const SELECTING: [&str; 10] = [
+const SELECTING: [&str; 11] = [
     "state",
     "group",
     "reason",
@@ -27,6 +27,7 @@ const SELECTING: [&str; 10] = [
     "newer-than",
     "failed-for",
     "retrying",
+    "scheduled",
     "dry-run",
 ];
 
@@ -43,9 +44,8 @@ pub(super) fn check(
 
     match command {
         Command::Jobs(args) => check_jobs(args, &mut given)?,
-        Command::Push(args) if args.revive && !args.import => {
-            return Err("--revive needs --import".into());
-        }
+        Command::Push(args) => pushes::check_push(args)?,
+        Command::Publish(args) => pushes::check_publish(args)?,
         Command::Restore(args) if args.check => given.warn_of_node_options("with --check"),
         Command::Outbox(args) if args.schema => {
             let case = "with --schema, which only prints the SQL";
@@ -56,7 +56,7 @@ pub(super) fn check(
         Command::Founders(args) if args.is_removal() => {
             given.warn_of(&["without-data-dir"], "with `remove`");
         }
-        Command::Send(args) if args.subject.is_some() => check_publish(args)?,
+        Command::Send(args) if args.subject.is_some() => check_subject(args)?,
         Command::Send(args) if !args.broadcast => {
             given.warn_of(&["no-tree"], "without --broadcast")
         }
@@ -68,7 +68,7 @@ pub(super) fn check(
 }
 
 /// Checks `dchan send --subject`.
-fn check_publish(args: &SendArgs) -> Result<(), String> {
+fn check_subject(args: &SendArgs) -> Result<(), String> {
     if !args.broadcast {
         return Err(
             "--subject needs --broadcast: without it, each message goes to one receiver".into()

@@ -30,10 +30,11 @@ const ABBREVIATIONS: [(&str, &str); 8] = [
     ("STATE", "--state=failed --state=waiting"),
     (
         "SELECT",
-        "--group=g --reason=r --contains=c --batch=ID --older-than=1h --newer-than=2h --failed-for=1h --retrying",
+        "--group=g --reason=r --contains=c --batch=ID --older-than=1h --newer-than=2h --failed-for=1h --retrying \
+         --scheduled",
     ),
     ("PUSH", "--attempts=2 --header=a=b INPUT HTTP NODE"),
-    ("JOB", "--replicated --priority=low --group=g --job-attempts=2 --retry-after=1s"),
+    ("JOB", "--replicated --priority=low --group=g --retry-after=1s"),
     ("INPUT", "--json --text --null --file=f"),
     ("HTTP", "--http=a:1 --http-behind-proxy --http-connections=1 --http-only=read"),
     ("NODE", "--peers=a:1 --timeout=1s"),
@@ -69,6 +70,7 @@ const FORMS: &[(&str, &str)] = &[
     ("jobs q --cancel=all --newer-than=2h", "STATE SELECT NODE"),
     ("jobs q --cancel=all --failed-for=1h", "STATE SELECT NODE"),
     ("jobs q --cancel=all --retrying", "STATE SELECT NODE"),
+    ("jobs q --cancel=all --scheduled", "STATE SELECT NODE"),
     ("jobs q --cancel=ID", "NODE"),
     ("jobs q --wait=ID", "NODE"),
     ("jobs q --subscribe=t", "--may-miss NODE"),
@@ -82,12 +84,13 @@ const FORMS: &[(&str, &str)] = &[
     ("jobs q --export --from=d", "STATE SELECT --timeout=1s"),
     (
         "jobs q",
-        "--at-once=1 --at-once-per-group=1 --rate=1/s --rate-per-group=1/s --at-most=1 --clear-limits NODE",
+        "--at-once=1 --at-once-per-group=1 --rate=1/s --rate-per-group=1/s --at-most=1 --attempts=2 \
+         --clear-limits NODE",
     ),
     ("push q", ANY_PUSH),
     ("push q --unique=k --replace", ANY_PUSH),
     ("push q --unique=k --until-begun", ANY_PUSH),
-    ("push q --after-batch=ID", "--wait-for-room JOB PUSH"),
+    ("push q --after-batch=ID", "--even-if-incomplete --wait-for-room JOB PUSH"),
     (
         "push q --import",
         "--replicated --revive --remember=1h --attempts=2 --wait-for-room HTTP NODE",

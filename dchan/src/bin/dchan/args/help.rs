@@ -95,7 +95,7 @@ Examples:
   dchan recv photos --file one.jpg two.jpg
 
 ",
-    1: "a message could not be decoded, or (with --until-done or --file) not all messages arrived",
+    1: "a message could not be decoded, broadcasts were missed, or (with --until-done or --file) not all messages arrived",
     3: "the channel could not be opened"
 );
 
@@ -137,12 +137,12 @@ Examples:
   jq '.orders[]' export.json | dchan push orders --json
   dchan push pictures --text < saved-on-windows.txt
   echo 17 | dchan push invoices --after 2h --unique 'invoice 17'
-  echo 17 | dchan push invoices --id \"$uuid\" --remember 1d
+  echo 17 | dchan push invoices --id \"$uuid\"
   echo v7.mp4 | dchan push videos --group \"$tenant\" --priority high --expires-after 1h
   echo 17 | dchan push index --unique 'page 17' --replace --after 10s
   echo 17 | dchan push index --unique 'page 17' --until-begun
   dchan push rows --wait-for-room < rows.txt
-  dchan push rows --ids \"$uuid\" --remember 1w --batch \"$uuid\" < rows.txt
+  dchan push rows --ids \"$uuid\" --batch \"$uuid\" < rows.txt
   dchan push pictures --import < pictures.jsonl
 
 The founders store the queue in their data directories, and a majority of them must be running. With three founders, the
@@ -188,7 +188,7 @@ pub(super) const BATCH: &str = with_exit_codes!(
     "\
 Examples:
   uuid=$(uuidgen)
-  dchan push rows --ids \"$uuid\" --remember 1w --batch \"$uuid\" < rows.txt
+  dchan push rows --ids \"$uuid\" --batch \"$uuid\" < rows.txt
   echo \"$uuid\" | dchan push summaries --after-batch \"$uuid\"
   dchan batch \"$uuid\" --wait
   dchan batch \"$uuid\" --json | jq .failed
@@ -231,9 +231,9 @@ Examples:
   dchan jobs pictures --group acme --cancel all
   dchan jobs pictures --contains 4711
   dchan jobs pictures --retrying --run-now all
-  dchan jobs pictures --failed-for 30d --discard failed --dry-run
+  dchan jobs pictures --older-than 30d --discard failed --dry-run
   dchan jobs pictures --at-once 8 --at-once-per-group 2 --rate 10/s
-  dchan jobs pictures --at-most 1000000
+  dchan jobs pictures --at-most 1000000 --attempts 25
   dchan jobs stock --subscribe 'order.*'
   dchan jobs pictures --export > pictures.jsonl
   dchan jobs pictures --export --from queues.backup --contains 4711
@@ -265,11 +265,12 @@ With --keep-running, the command reads one line for each job, and writes and flu
   {\"id\": ID, \"outcome\": \"done\"}, or \"fail\" or \"refuse\" with a \"reason\", or \"snooze\" with \"seconds\"
 After the line {\"id\": ID, \"cancel\": true}, it has 5 s to answer for that job. If it ends, it is started again.
 It finds DCHAN_KEEP_RUNNING=1 in its environment. The node is ready once the command has run for 1 s.
+A command that writes such a line without --keep-running ends dchan with exit code 2, and its job is handed back.
 
-`{}` may be a whole argument or part of one, and the job is never split into several arguments. If a job can
-begin with `-`, put `--` before `{}` (if the command supports it). `{}` inside a shell script would execute the
-job as code, so `sh -c 'echo {}'` is rejected. dchan cannot detect this for every program, such as ssh or
-`python3 -c`: have those programs read the job from stdin.
+`{}` may be a whole argument or part of one, and the job is never split into several arguments. A job fails at once
+if it would change the command: if it is blank, begins with `-` where no `--` comes before `{}`, or would leave the
+directory in `DIR/{}`. A command with `{}` in its code, as in `sh -c 'echo {}'` or `python3 -c`, is refused. dchan knows
+only common shells and interpreters: have any other read the job from stdin.
 
 On Linux, stdin is a file that holds the whole job. Elsewhere, or beyond `ulimit -f`, it is a pipe, which is cut short
 if the worker is killed. The command inherits a limit of at least 256 open files plus three for each of --at-once.
@@ -324,11 +325,12 @@ With --keep-running, the command reads one line for each call, and writes and fl
   {\"id\": ID, \"outcome\": \"done\", \"answer\": VALUE}, or \"fail\" with a \"reason\"
 After the line {\"id\": ID, \"cancel\": true}, it has 5 s to answer for that call. If it ends, it is started again.
 It finds DCHAN_KEEP_RUNNING=1 in its environment. The node is ready once the command has run for 1 s.
+A command that writes such a line without --keep-running ends dchan with exit code 2, and its call fails.
 
-`{}` may be a whole argument or part of one, and the request is never split into several arguments. If a request can
-begin with `-`, put `--` before `{}` (if the command supports it). `{}` inside a shell script would execute the
-request as code, so `sh -c 'echo {}'` is rejected. dchan cannot detect this for every program, such as ssh or
-`python3 -c`: have those programs read the request from stdin.
+`{}` may be a whole argument or part of one, and the request is never split into several arguments. A request fails at once
+if it would change the command: if it is blank, begins with `-` where no `--` comes before `{}`, or would leave the
+directory in `DIR/{}`. A command with `{}` in its code, as in `sh -c 'echo {}'` or `python3 -c`, is refused. dchan knows
+only common shells and interpreters: have any other read the request from stdin.
 
 The environment variable DCHAN_SERVICE holds the name of the service.
 

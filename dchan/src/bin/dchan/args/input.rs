@@ -9,7 +9,7 @@ pub(crate) struct InputArgs {
     /// Parse the input as JSON values, which a Rust worker deserializes into its own type as `serde_json` would
     ///
     /// Values may be pretty-printed or one per line (JSON Lines). Blank lines and byte order marks are skipped, and
-    /// UTF-16 is converted. Invalid JSON is left out, and counts as returned.
+    /// UTF-16 is converted. Invalid JSON, or an integer beyond 64 bits, is left out, and counts as returned.
     #[arg(long)]
     pub(crate) json: bool,
     /// Normalize text input, such as files from Windows: convert UTF-16, strip byte order marks and the CR of CRLF,

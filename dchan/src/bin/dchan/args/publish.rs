@@ -24,12 +24,13 @@ pub(crate) struct PublishArgs {
     /// Put the jobs into a group, such as a tenant
     #[arg(long, value_name = "GROUP", value_parser = short_name)]
     pub(crate) group: Option<String>,
-    /// Remove each job that is still waiting or delayed at this time after its publish
+    /// Remove each job that is still waiting or delayed at this time after its publish. It must exceed the delay
     #[arg(long, value_name = "TIME", value_parser = duration)]
     pub(crate) expires_after: Option<Duration>,
-    /// The id of the one event of the input, as 32 hexadecimal digits or a uuid: skip the queues that have its job
+    /// The id of the one event of the input, as 32 hexadecimal digits or a uuid, which makes the command safe to repeat
     ///
-    /// The id of its jobs is derived from this ID and the topic.
+    /// The id of its jobs is derived from this ID and the topic. A queue is skipped while it has that job, and for 15m after
+    /// the job is done.
     #[arg(long, value_name = "ID", value_parser = job_id, group = "identified")]
     pub(crate) id: Option<JobId>,
     /// Derive the id of each event from this ID and its position in the input
@@ -37,7 +38,9 @@ pub(crate) struct PublishArgs {
     /// Repeat the whole input, never its rest, and give each input its own ID.
     #[arg(long, value_name = "ID", value_parser = job_id, group = "identified")]
     pub(crate) ids: Option<JobId>,
-    /// Keep each id taken for this long after its job is over, which makes the command safe to repeat
+    /// Keep each id taken for this long after its job is over, even if it was cancelled or discarded; 0 frees it at once
+    ///
+    /// Without this option, an id stays taken for 15m, and only if its job is done.
     #[arg(long, value_name = "TIME", value_parser = delay, requires = "identified")]
     pub(crate) remember: Option<Duration>,
     /// Wait while a subscribed queue is full, instead of failing

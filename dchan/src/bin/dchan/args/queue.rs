@@ -39,7 +39,7 @@ pub(crate) struct PushArgs {
     #[arg(long, value_name = "TIME", value_parser = timestamp, conflicts_with_all = ["after", "import"])]
     pub(crate) at: Option<SystemTime>,
 
-    /// Deduplication key: skip the push while a job with this key is in the queue, even a failed one
+    /// Deduplication key: skip the push while a job with this key is waiting, delayed or running
     #[arg(long, value_name = "KEY", value_parser = unique_key)]
     pub(crate) unique: Option<String>,
     /// Replace the waiting or delayed job that has the --unique key. With --after, this debounces
@@ -61,24 +61,26 @@ pub(crate) struct PushArgs {
     /// Put the jobs into a group, such as a tenant. Within a priority, the groups take turns
     #[arg(long, value_name = "GROUP", value_parser = short_name)]
     pub(crate) group: Option<String>,
-    /// Remove each job that is still waiting or delayed at this time after its push
+    /// Remove each job that is still waiting or delayed at this time after its push. It must exceed the delay
     #[arg(long, value_name = "TIME", value_parser = duration)]
     pub(crate) expires_after: Option<Duration>,
-    /// The id of the job, as 32 hexadecimal digits or a uuid: skip the push while a job with this id is in the queue
+    /// The id of the one job of the input, as 32 hexadecimal digits or a uuid, which makes the push safe to repeat
+    ///
+    /// The push is skipped while a job with this id is in the queue, and for 15m after that job is done.
     #[arg(long, value_name = "ID", value_parser = job_id, group = "identified")]
     pub(crate) id: Option<JobId>,
     /// Derive the id of each job from this ID and its position in the input
     ///
-    /// With --remember, the command is then safe to repeat. Repeat the whole input, never its rest, and give each input
+    /// The command is then safe to repeat, as with --id. Repeat the whole input, never its rest, and give each input
     /// its own ID. The ids are those of `push_all(…).ids(ID)` in Rust.
     #[arg(long, value_name = "ID", value_parser = job_id, group = "identified")]
     pub(crate) ids: Option<JobId>,
     /// Add the jobs to this batch, which begins with its first job. See `dchan help batch`
     #[arg(long, value_name = "ID", value_parser = job_id, conflicts_with = "import")]
     pub(crate) batch: Option<JobId>,
-    /// Close this batch, and add the one job of the input, which begins when the batch has ended
+    /// Close this batch, and add the one job of the input, which begins when all members of the batch are done
     ///
-    /// A batch has one such follow-up, so this is safe to repeat.
+    /// If a member has failed or was removed, this follow-up fails instead. A batch has only one, so this is safe to repeat.
     #[arg(
         long,
         value_name = "ID",
@@ -87,22 +89,22 @@ pub(crate) struct PushArgs {
         conflicts_with_all = ["after", "at", "expires_after"]
     )]
     pub(crate) after_batch: Option<JobId>,
-    /// Keep each id taken for this long after its job is over, which makes the push safe to repeat (an idempotency key)
+    /// With --after-batch: begin the job at the end of the batch, also if members have failed or were removed
+    #[arg(long)]
+    pub(crate) even_if_incomplete: bool,
+    /// Keep each id taken for this long after its job is over, even if it was cancelled or discarded; 0 frees it at once
     ///
-    /// With --import, it applies to the id of each job, and the default is 1h.
+    /// Without this option, an id stays taken for 15m, and only if its job is done. With --import, it applies
+    /// to the id of each job, and the default is 1h.
     #[arg(long, value_name = "TIME", value_parser = delay, requires = "identified")]
     pub(crate) remember: Option<Duration>,
-    /// The maximum number of attempts per job [default: 15, or the value last set]
+    /// The maximum number of attempts for these jobs, in place of the queue's, which `dchan jobs NAME --attempts` sets
     ///
-    /// This is a setting of the whole queue, so it also applies to the jobs that are already there.
-    #[arg(long, value_name = "N", value_parser = positive)]
+    /// With --import, it is for the jobs that have no number of their own.
+    #[arg(long, alias = "job-attempts", value_name = "N", value_parser = positive)]
     pub(crate) attempts: Option<u32>,
 
-    /// The maximum number of attempts for only these jobs, in place of the queue's
-    #[arg(long, value_name = "N", value_parser = positive, conflicts_with = "import")]
-    pub(crate) job_attempts: Option<u32>,
-
-    /// The backoff for only these jobs: its first and its longest delay, such as 1m..1d
+    /// The backoff for these jobs: its first and its longest delay, such as 1m..1d
     #[arg(long, value_name = "TIME..TIME", value_parser = backoff, conflicts_with = "import")]
     pub(crate) retry_after: Option<RangeInclusive<Duration>>,
     /// Add a header to each job; may be repeated
@@ -159,7 +161,8 @@ pub(crate) struct JobsArgs {
     pub(crate) retry: Option<WhichJobs>,
     /// End the delay of a job, or of `all` that are selected. They keep their attempt counts
     ///
-    /// With --reason, this is only for the jobs that are --retrying, because a job that has snoozed since keeps its reason.
+    /// If both --retrying and --scheduled jobs are selected, `all` is refused until one of these options says which are
+    /// meant. --reason means the retrying ones, because a job that has snoozed since keeps its reason.
     #[arg(long, value_name = "JOB", value_parser = AllOrOne::parse, requires = "queue", group = "change", help_heading = CHANGE)]
     pub(crate) run_now: Option<AllOrOne>,
     /// Delete jobs permanently; JOB is a job id, `failed`, `waiting`, `delayed` or `all`. Running jobs are not affected
@@ -247,11 +250,16 @@ pub(crate) struct LimitArgs {
     /// Like --rate, for each group by itself
     #[arg(long, value_name = "N/TIME", value_parser = rate, help_heading = QUEUE)]
     pub(crate) rate_per_group: Option<(u32, Duration)>,
-    /// Refuse pushes while the queue has N unfinished jobs, failed ones included; `none` removes this bound
+    /// Refuse pushes while the queue has N jobs that are waiting, delayed or running; `none` removes this bound
     #[arg(long, value_name = "N", value_parser = Limit::jobs, help_heading = QUEUE)]
     pub(crate) at_most: Option<Limit>,
+    /// Give each job at most N attempts, unless it was pushed with its own number. A new queue has 15
+    ///
+    /// This also applies to the jobs that are in the queue already.
+    #[arg(long, value_name = "N", value_parser = positive, help_heading = QUEUE)]
+    pub(crate) attempts: Option<u32>,
 
-    /// Remove the limits of the queue, other than --at-most and those that this command sets
+    /// Remove the limits of the queue, other than --at-most, --attempts and those that this command sets
     #[arg(long, help_heading = QUEUE)]
     pub(crate) clear_limits: bool,
 }
@@ -264,6 +272,7 @@ impl LimitArgs {
             || self.rate.is_some()
             || self.rate_per_group.is_some()
             || self.at_most.is_some()
+            || self.attempts.is_some()
             || self.clear_limits
     }
 }

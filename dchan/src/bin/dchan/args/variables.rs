@@ -9,7 +9,7 @@ use clap::{
 };
 use dchan::core::internal::secrets;
 
-use super::{Args, combinations, path::unwrapped, removed, unset};
+use super::{Args, combinations, path::unwrapped, removed};
 use crate::node::HTTP_TOKEN;
 
 impl Args {
@@ -37,7 +37,7 @@ impl Args {
 
         args.warnings = combinations::check(&args.command, command, &matches)
             .map_err(|reason| Error::raw(ErrorKind::ArgumentConflict, reason + "\n"))?;
-        args.warnings.extend(unset::warnings(&args.command, &matches));
+        args.command.limit_joining();
         Ok(args)
     }
 }

@@ -109,16 +109,23 @@ pub(super) async fn set_limits(
     if let Some(bound) = limits.at_most {
         opening = opening.at_most(bound.0);
     }
+    if let Some(attempts) = limits.attempts {
+        opening = opening.attempts(attempts);
+    }
     opening.await.map_err(|error| match error {
         OpenQueueError::Limit(_) => Failure::new(Exit::Usage, error),
         error => Failure::new(Exit::Broken, error),
     })?;
 
     let status = status_of(node, queue).await?;
-    if status.limits.is_empty() {
-        return Ok("no limits\n".into());
+    let mut text = match status.limits.as_str() {
+        "" => "no limits\n".into(),
+        described => format!("limits: {}\n", Escaped(described)),
+    };
+    if limits.attempts.is_some() {
+        text += &format!("attempts: {}\n", status.attempts);
     }
-    Ok(format!("limits: {}\n", Escaped(&status.limits)))
+    Ok(text)
 }
 
 /// Creates a queue, unless it exists.
@@ -130,13 +137,13 @@ pub(super) async fn create(node: &Node, queue: &Namespace) -> Result<String, Fai
     }
 }
 
-/// Deletes a queue, and names the follow-ups that this may release.
+/// Deletes a queue, and names the follow-ups that wait for its jobs.
 pub(super) async fn delete(node: &Node, queue: &Namespace) -> Result<String, Failure> {
     let client = internal::queue_client(node);
 
     // A failed search does not prevent the deletion.
     let follow_ups = action::follow_ups_of_queue(client, queue).await.unwrap_or_else(|error| {
-        warn!(target: TARGET, "it is unknown whether the deletion releases a follow-up: {error}");
+        warn!(target: TARGET, "it is unknown whether a follow-up waits for these jobs: {error}");
         Vec::new()
     });
 

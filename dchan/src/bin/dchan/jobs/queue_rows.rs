@@ -30,6 +30,8 @@ struct QueueRow {
     limits: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     at_most: Option<u64>,
+    /// The most attempts of a job that has no number of its own.
+    attempts: u32,
     /// What the queue takes on each founder, in bytes.
     memory: u64,
     disk: u64,
@@ -114,6 +116,7 @@ impl From<&QueueStatus> for QueueRow {
             restoring: queue.restore.is_some_and(|restore| !restore.is_whole),
             limits: queue.limits.clone(),
             at_most: queue.at_most,
+            attempts: queue.attempts,
             memory: queue.memory,
             disk: queue.disk,
             subscriptions: Vec::new(),
