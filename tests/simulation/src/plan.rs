@@ -224,6 +224,12 @@ pub(crate) mod topics {
 pub(crate) mod batches {
     pub(crate) const MEMBERS: &str = "members";
     pub(crate) const FOLLOW_UPS: &str = "follow-ups";
+
+    /// Whether the follow-up of the batch with this number is pushed with `even_if_incomplete`.
+    pub(crate) fn may_be_incomplete(batch: u64) -> bool {
+        // The remainder by 6 is the number of its members.
+        (batch / 6).is_multiple_of(3)
+    }
 }
 
 /// The queues and the limits of a plan with overload.

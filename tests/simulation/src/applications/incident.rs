@@ -30,7 +30,7 @@ const REASONS: [&str; 2] = ["red", "blue"];
 struct Incident {
     node: Node,
     queue: ReplicatedQueue<String>,
-    /// The id of a job is its position.
+    /// The id of a job [follows from](id_of) its position.
     jobs: Mutex<Vec<Model>>,
 }
 
@@ -76,7 +76,7 @@ impl Incident {
             self.jobs.lock().push(Model { text, group, ..Model::default() });
 
             let delay = if chance(0.3) { 2 * TIMEOUT } else { Duration::ZERO };
-            let id = JobId(position as u128);
+            let id = id_of(position);
             let push = || self.queue.push(text.into()).id(id).remember(TIMEOUT).group(group);
             patiently(|| push().after(delay).into_future()).await;
             self.jobs.lock()[position].is_confirmed = true;
@@ -96,7 +96,7 @@ impl Incident {
         pause(100).await;
 
         let reason = pick(&REASONS);
-        let model = &mut self.jobs.lock()[job.id().0 as usize];
+        let model = &mut self.jobs.lock()[position_of(job.id())];
         model.attempts += 1;
         model.reason = Some(reason);
         job.fail(reason);
@@ -114,7 +114,7 @@ impl Incident {
             }
 
             self.jobs.lock()[position].retry_steps += 1;
-            let is_retried = patiently(|| self.queue.retry(JobId(position as u128))).await;
+            let is_retried = patiently(|| self.queue.retry(id_of(position))).await;
 
             let model = &mut self.jobs.lock()[position];
             model.retry_steps += 1;
@@ -152,6 +152,9 @@ impl Incident {
         // A running job that is cancelled still ends its attempt, so the model would have a later reason.
         if change != Change::Cancel && chance(0.6) {
             conditions.push(Condition::Reason(pick(&REASONS).into()));
+        } else if change == Change::RunNow {
+            // It is refused for a mix of scheduled and retrying jobs, and only the scheduled ones are parked.
+            conditions.push(Condition::Scheduled);
         }
         Selection { queue: self.queue.name().clone(), conditions }
     }
@@ -224,7 +227,7 @@ impl Incident {
         let mut jobs = BTreeMap::new();
         while !scan.is_over() {
             for view in scan.list_next().await? {
-                jobs.insert(view.job.id.0 as usize, view.job);
+                jobs.insert(position_of(view.job.id), view.job);
             }
         }
         Ok(jobs)
@@ -237,6 +240,7 @@ impl Model {
             Condition::Contains(text) => self.text == text,
             Condition::Group(name) => self.group == name,
             Condition::Reason(text) => reason == Some(text),
+            Condition::Scheduled => reason.is_none(),
             other => unreachable!("{other:?} is never drawn"),
         })
     }
@@ -273,6 +277,15 @@ fn check_parked(
 fn is_parked(job: &QueueJob) -> bool {
     let has_own_reason = job.reason.as_deref().is_some_and(|reason| REASONS.contains(&reason));
     (job.state == JobState::Failed && has_own_reason) || job.due_in > TIMEOUT
+}
+
+/// The ids begin with 1, because the nil id is refused.
+fn id_of(position: usize) -> JobId {
+    JobId(position as u128 + 1)
+}
+
+fn position_of(id: JobId) -> usize {
+    id.0 as usize - 1
 }
 
 async fn pause(most_millis: u64) {

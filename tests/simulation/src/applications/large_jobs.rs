@@ -8,7 +8,7 @@ use futures::{StreamExt, TryStreamExt, future::try_join_all};
 use parking_lot::Mutex;
 use tokio::time::sleep;
 
-use super::{TIMEOUT, Verdict, on_client, patiently, supervise_with_failovers};
+use super::{Verdict, on_client, patiently, supervise_with_failovers};
 use crate::{
     history::ProcessId, plan::overload::MAX_MEMORY, program::describe, random::pick, world::World,
 };
@@ -37,10 +37,9 @@ async fn publish_and_work(world: Arc<World>, node: Node) -> Verdict {
 
     let events = JOBS / queues.len();
     let topic = node.topic::<String>(TOPIC).await.map_err(|error| describe(&error))?;
-    for event in 0..events {
+    for event in 1..=events {
         let id = JobId(event as u128);
-        patiently(|| topic.publish("x".repeat(EVENT_LEN)).id(id).remember(TIMEOUT).into_future())
-            .await;
+        patiently(|| topic.publish("x".repeat(EVENT_LEN)).id(id).into_future()).await;
     }
 
     let running = Running::default();

@@ -7,7 +7,7 @@ use dchan::{JobId, Node, ReplicatedQueue, internal::queue_client};
 use futures::future::try_join;
 use tokio::time::sleep;
 
-use super::{TIMEOUT, Verdict, on_client, patiently, supervise_with_failovers};
+use super::{Verdict, on_client, patiently, supervise_with_failovers};
 use crate::{
     program::describe,
     random::{chance, pick},
@@ -40,8 +40,7 @@ async fn push(queue: &ReplicatedQueue<usize>) -> Verdict {
             .map_err(|error| format!("a list that waits has failed: {error}"));
     }
 
-    while let Err(error) = queue.push_all(0..ROWS).group("g").ids(JobId(1)).remember(TIMEOUT).await
-    {
+    while let Err(error) = queue.push_all(0..ROWS).group("g").ids(JobId(1)).await {
         if error.added.len() + error.errors.len() + error.unsent.len() != ROWS {
             return Err(format!("a push does not account for all rows: {error}"));
         }

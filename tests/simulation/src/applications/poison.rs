@@ -92,8 +92,7 @@ async fn complete(job: Job<usize>, tally: Arc<Mutex<Tally>>) {
 async fn push_and_wait(node: Node, poison: usize) -> Verdict {
     let base = JobId(1);
     let queue = patiently(|| node.jobs::<usize>(QUEUE).into_future()).await;
-    patiently(|| queue.push_all(0..=GOOD_JOBS).ids(base).remember(super::TIMEOUT).into_future())
-        .await;
+    patiently(|| queue.push_all(0..=GOOD_JOBS).ids(base).into_future()).await;
 
     loop {
         let counts = patiently(|| queue.counts()).await;

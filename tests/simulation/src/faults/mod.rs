@@ -15,6 +15,7 @@ use std::{
     time::Duration,
 };
 
+use dchan::ShutdownError;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
@@ -22,6 +23,7 @@ use self::losses::Losses;
 use crate::{
     history::{Ending, Event, Fault},
     plan::{FaultKind, Focus, LeaderLease},
+    program,
     random::{chance, pick},
     world::{Machine, Process, World},
 };
@@ -342,9 +344,22 @@ async fn shut_down(process: &Arc<Process>, may_be_hasty: bool) {
     let exiting = process.clone();
     let began = Instant::now();
     process.spawn(async move {
-        let is_ok = node.shutdown_within(within).await.is_ok();
+        let lost_before = program::count_lost(&node);
+        let result = node.clone().shutdown_within(within).await;
+        let lost = program::count_lost(&node);
+
+        let (reported, is_complete) = match result {
+            Ok(()) => (0, true),
+            // The error also has the losses from before the shutdown.
+            Err(ShutdownError::Astray { unknown, dropped }) => {
+                (unknown + dropped, lost == lost_before)
+            }
+            Err(_) => (0, false),
+        };
+        exiting.record(Event::ShutDown { lost, reported });
+
         // Jobs and handlers are cut off after 80 % of the time.
-        let is_clean = is_ok && began.elapsed() < within * 3 / 4;
+        let is_clean = is_complete && began.elapsed() < within * 3 / 4;
         exiting.end(Ending::ShutDown { is_clean });
     });
     // A shutdown waits for the disk.

@@ -24,6 +24,8 @@ pub(crate) enum BatchEvent {
     Ended(u64, TaskEnding),
     /// The follow-up begins that the `after_batch` with this number has added.
     FollowedUp(u64),
+    /// A retry by its id begins for the follow-up, which is a failed job after all work has ended.
+    Forcing,
     Cancelling(JobId),
     /// The request with this number begins to retry a failed member.
     Retrying(u64, JobId),

@@ -5,7 +5,8 @@ use std::{fmt, time::Duration};
 use dchan::{CallError, JobCounts, JobId, JobStatus, NodeId, Pick, ReceiptError};
 
 use super::{
-    BatchEvent, OutboxEvent, RefreshEvent, SingletonEvent, SubjectEvent, TaskEvent, TopicEvent,
+    BatchEvent, Claim, OutboxEvent, RefreshEvent, Reply, SingletonEvent, SubjectEvent, TaskEvent,
+    TopicEvent,
 };
 use crate::plan::FaultKind;
 
@@ -29,6 +30,11 @@ pub(crate) enum Event {
     ShuttingDown(Duration),
     /// `stop_workers` has returned, some time before the call of `shutdown`.
     WorkersStopped,
+    /// `shutdown` has returned. Of the messages that the node's ledger counts as lost, its error has this number.
+    ShutDown {
+        lost: u64,
+        reported: u64,
+    },
     Ended(Ending),
     /// A line of the library's log.
     Logged(String),
@@ -69,6 +75,7 @@ pub(crate) enum Event {
     // Messages, from the consumer's side.
     Received(EndId, Content, Arrival),
     Undecodable(EndId),
+    Gap(EndId),
     /// `take_missed` has returned this count.
     Missed(EndId, u64),
     Began(EndId, Content, Attempt),
@@ -80,6 +87,8 @@ pub(crate) enum Event {
         since: Duration,
         is_told: bool,
     },
+    /// The worker ignores the shutdown of its node, and holds this job until the process ends.
+    Outlasting(EndId, MessageId),
     Settled(EndId, MessageId, Outcome),
     /// Awaiting `done` has returned `true`.
     DoneCounted(MessageId),
@@ -99,6 +108,8 @@ pub(crate) enum Event {
     /// The queue of the move has these waiting jobs, each with its sequence number.
     Moved(Vec<(u64, JobId)>),
     Deleted(Deletion),
+    /// A step has returned, in a story that began at the given time.
+    Claimed(Duration, Claim, Reply),
     /// The operator has enlarged all disks, because they were still reported as full after all other work.
     DisksEnlarged,
     /// The process has moved its copy out of its place on the disk.
@@ -123,6 +134,8 @@ pub(crate) enum Event {
 
     // Calls and private channels.
     Answered(MessageId, Result<Content, CallError>),
+    /// A call to a majority has returned.
+    Gathered(MessageId, Quorum),
     /// A private channel has ended, which began at the given time.
     StreamEnded(Duration, StreamEnd),
     /// A subscriber that began to open its receiver at the given time has got the broadcast that it asked for, or not.
@@ -168,7 +181,7 @@ pub(crate) struct Fault {
 pub(crate) enum Ending {
     Killed,
     PowerLost,
-    /// `is_clean` means that the shutdown returned `Ok`, and did not run out of time.
+    /// `is_clean` means that the shutdown itself has lost nothing, and did not run out of time.
     ShutDown {
         is_clean: bool,
     },
@@ -199,7 +212,7 @@ pub(crate) enum End {
     Worker { slots: usize, is_old: bool, is_steady: bool },
     Queue,
     Client,
-    Server { slots: usize, is_old: bool, is_ordered: bool },
+    Server { slots: usize, is_old: bool },
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -276,7 +289,8 @@ pub(crate) struct PushOptions {
     pub(crate) id: JobId,
     pub(crate) unique: Option<&'static str>,
     pub(crate) delay: Duration,
-    pub(crate) remember: Duration,
+    /// `None` leaves it to the default.
+    pub(crate) remember: Option<Duration>,
 }
 
 impl PushOptions {
@@ -363,6 +377,18 @@ impl CallMode {
     pub(crate) fn is_to_all(self) -> bool {
         matches!(self, Self::All | Self::Majority)
     }
+}
+
+/// The result of a call to a majority.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Quorum {
+    pub(crate) out_of: usize,
+    /// The call has had a rule of its own, by which only the replies with `Err` count.
+    pub(crate) counts_errors: bool,
+    /// The number of replies with `Ok`, and with `Err`.
+    pub(crate) successes: usize,
+    pub(crate) errors: usize,
+    pub(crate) is_reached: bool,
 }
 
 /// The metadata of a delivery to a plain receiver.

@@ -1,6 +1,7 @@
 //! The history of a run: everything that the program and the faults did and saw, in order.
 
 mod batch;
+mod claim;
 mod event;
 mod outbox;
 mod refresh;
@@ -17,7 +18,9 @@ use std::{
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-pub(crate) use self::{batch::*, event::*, outbox::*, refresh::*, subject::*, task::*, topic::*};
+pub(crate) use self::{
+    batch::*, claim::*, event::*, outbox::*, refresh::*, subject::*, task::*, topic::*,
+};
 
 /// Collects the entries of a run.
 pub(crate) struct History {

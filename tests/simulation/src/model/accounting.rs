@@ -5,8 +5,13 @@ use std::{collections::BTreeSet, time::Duration};
 
 use dchan::ReceiptError;
 
-use super::{Run, Verdict, facts::Message, require, timeline::FOREVER};
-use crate::history::{End, Ending, Entry, Event, Kind, Offer, Outcome, ProcessId};
+use super::{
+    Run, Verdict,
+    facts::{Message, OpenEnd},
+    require,
+    timeline::{FOREVER, TRANSIT},
+};
+use crate::history::{Ending, Entry, Event, Kind, Offer, Outcome, ProcessId};
 
 pub(super) fn check(run: &Run<'_>) -> Verdict {
     for message in run.facts.sent() {
@@ -16,7 +21,7 @@ pub(super) fn check(run: &Run<'_>) -> Verdict {
             let has_cause = has_lost_sender(run, message)
                 || may_be_unknown(run, message, FOREVER)
                 || may_have_failed(run, message)
-                || may_be_undecodable(run, message);
+                || may_be_undecodable(run, message, FOREVER);
             require!(has_cause, "{:?} was accepted, and is lost without a cause", message.id);
         }
     }
@@ -33,7 +38,7 @@ fn receipt(run: &Run<'_>, message: &Message<'_>) -> Verdict {
         Err(_) if has_lost_sender(run, message) => true,
         Err(ReceiptError::Unknown) => may_be_unknown(run, message, moment.at),
         Err(ReceiptError::Failed) => may_have_failed(run, message),
-        Err(ReceiptError::Undecodable) => may_be_undecodable(run, message),
+        Err(ReceiptError::Undecodable) => may_be_undecodable(run, message, moment.at),
         Err(_) => false,
     };
     require!(has_cause, "the receipt of {:?} says {result:?} without a cause", message.id);
@@ -46,12 +51,15 @@ fn dead_letter(run: &Run<'_>, message: &Message<'_>) -> Verdict {
         let failures = message.handouts.iter().filter(|handout| handout.has_failed()).count();
         let is_counted = usize::from(attempts) >= failures || lost_attempts(run, message) > 0;
         require!(is_counted, "the dead letter of {id:?} states {attempts} of {failures} attempts");
-        let has_cause = may_have_failed(run, message) || has_lost_sender(run, message);
+        let has_cause = may_have_failed(run, message)
+            || may_be_undecodable(run, message, FOREVER)
+            || has_lost_sender(run, message);
         require!(has_cause, "{id:?} is a dead letter, though it has not failed");
         return Ok(());
     }
     let is_wanted = run.plan.channel(message.channel).is_some_and(|own| own.dead_letters.is_some());
-    let has_failed = matches!(message.receipt, Some((_, Err(ReceiptError::Failed))));
+    let has_failed =
+        matches!(message.receipt, Some((_, Err(ReceiptError::Failed | ReceiptError::Undecodable))));
     let is_due = run.is_complete && run.timeline.ending(message.process).is_none();
     require!(!(is_wanted && has_failed && is_due), "{id:?} has failed, but is no dead letter");
     Ok(())
@@ -92,9 +100,23 @@ fn may_be_unknown(run: &Run<'_>, message: &Message<'_>, until: Duration) -> bool
     !message.options.at_least_once && !lost_consumers(run, message, until).is_empty()
 }
 
-fn may_be_undecodable(run: &Run<'_>, message: &Message<'_>) -> bool {
-    let mut consumers = run.facts.consumers(message.channel);
-    message.content.kind == Kind::Refunded && consumers.any(|end| end.is_old())
+/// Whether the message can have been given up by this time, because it has found only consumers that cannot decode it.
+fn may_be_undecodable(run: &Run<'_>, message: &Message<'_>, until: Duration) -> bool {
+    let consumers = || run.facts.consumers(message.channel);
+    if message.content.kind != Kind::Refunded || !consumers().any(OpenEnd::is_old) {
+        return false;
+    }
+
+    // It waits for `times.lane` for a consumer that can decode it, and each steady one can.
+    let offered = message.offered.at;
+    let would_take_it = |end: &OpenEnd| {
+        end.is_steady()
+            && end.opened.at + 2 * TRANSIT < offered + run.plan.lane()
+            && run.timeline.end_of(end.process) >= until
+            && run.timeline.is_calm(offered..until)
+    };
+    let is_bound = message.options.is_keyed || message.options.only_tagged;
+    is_bound || !consumers().any(would_take_it)
 }
 
 /// Whether a worker has refused the message, or its attempts can be used up.
@@ -103,14 +125,8 @@ fn may_have_failed(run: &Run<'_>, message: &Message<'_>) -> bool {
         Some(channel) if message.options.at_least_once => channel.max_attempts(),
         _ => 1,
     };
-    let is_unreadable = message.content.kind == Kind::Refunded
-        && run
-            .facts
-            .consumers(message.channel)
-            .any(|end| matches!(end.kind, End::Worker { is_old: true, .. }));
     let failures = message.handouts.iter().filter(|handout| handout.has_failed()).count();
-    is_unreadable
-        || message.handouts.iter().any(|handout| handout.outcome == Some(Outcome::Refused))
+    message.handouts.iter().any(|handout| handout.outcome == Some(Outcome::Refused))
         || failures + lost_attempts(run, message) >= attempts
 }
 

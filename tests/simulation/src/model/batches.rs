@@ -1,5 +1,6 @@
-//! A batch counts each member once, by its outcome. Its follow-up is added once, begins only when the batch has ended, and
-//! always begins (`docs/topics-and-batches.md`).
+//! A batch counts each member once, by its outcome. Its follow-up is added once, and begins when the batch has ended. If
+//! that is incomplete, the follow-up fails instead, until the members are retried or it is forced
+//! (`docs/topics-and-batches.md`).
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -20,7 +21,7 @@ use crate::{
     history::{BatchEvent, Effect, Entry, Event, ProcessId, PushResult, TaskEnding},
     plan::{
         FaultKind,
-        batches::{FOLLOW_UPS, MEMBERS},
+        batches::{FOLLOW_UPS, MEMBERS, may_be_incomplete},
     },
 };
 
@@ -30,6 +31,8 @@ type Period = Range<Duration>;
 #[derive(Default)]
 struct Batch {
     began: Duration,
+    /// Its follow-up is pushed with `even_if_incomplete`.
+    may_be_incomplete: bool,
     members: BTreeMap<JobId, Member>,
     attempts: BTreeMap<u64, Attempt>,
     /// The retries that may have had an effect, each with its member and the time by which it had.
@@ -41,6 +44,7 @@ struct Batch {
     /// The calls of `after_batch` that say that they have added a follow-up, or whose follow-up has begun.
     follow_ups: BTreeSet<u64>,
     followed_up: Option<Duration>,
+    forced: Option<Duration>,
     counts: Vec<(Period, Option<BatchCounts>)>,
 }
 
@@ -66,7 +70,11 @@ pub(super) fn check(run: &Run<'_>) -> Verdict {
     for entry in run.history {
         if let &Entry { at, process: Some(process), event: Event::Batch(number, ref event) } = entry
         {
-            let batch = batches.entry(number).or_insert(Batch { began: at, ..Batch::default() });
+            let batch = batches.entry(number).or_insert(Batch {
+                began: at,
+                may_be_incomplete: may_be_incomplete(number),
+                ..Batch::default()
+            });
             batch
                 .add(run, at, process, event)
                 .map_err(|why| format!("batch {number}: {why}"))?;
@@ -76,8 +84,25 @@ pub(super) fn check(run: &Run<'_>) -> Verdict {
     for (number, batch) in batches {
         batch.check(run, number).map_err(|why| format!("batch {number}: {why}"))?;
     }
-    for Restored { period, stuck, .. } in &run.backups {
-        require!(stuck.is_empty(), "after a restore of {period:?}, these never begin: {stuck:?}");
+    run.backups.iter().try_for_each(check_restored_follow_ups)
+}
+
+/// Checks what becomes of the follow-ups in a backup when all unfinished members are discarded.
+fn check_restored_follow_ups(backup: &Restored) -> Verdict {
+    let period = &backup.period;
+    for before in &backup.jobs[FOLLOW_UPS] {
+        let is_held_back = before.after_batch.is_some_and(|JobId(batch)| {
+            let counts = backup.batches.get(&(batch as u64)).copied().flatten();
+            !may_be_incomplete(batch as u64) && counts.is_some_and(|it| it.done < it.total)
+        });
+        let must_fail = is_held_back || before.state == JobState::Failed;
+
+        let after = backup.last_follow_ups.iter().find(|job| job.id == before.id);
+        let is_right = after.is_some_and(|job| {
+            let has_failed = job.state == JobState::Failed;
+            has_failed == must_fail && (has_failed || job.after_batch.is_none())
+        });
+        require!(is_right, "after a restore of {period:?}, {before:?} ends as {after:?}");
     }
     Ok(())
 }
@@ -134,6 +159,7 @@ impl Batch {
                 self.followed_up.get_or_insert(at);
                 self.follow_ups.insert(push);
             }
+            BatchEvent::Forcing => self.forced = Some(at),
             BatchEvent::Cancelling(id) => {
                 self.members.entry(id).or_default().may_be_cancelled = true
             }
@@ -165,7 +191,10 @@ impl Batch {
         }
 
         // A recovery may undo members, outcomes and the follow-up.
-        let ended = self.counts.iter().find(|(_, counts)| counts.is_some_and(|it| it.has_ended));
+        let ended = self
+            .counts
+            .iter()
+            .find(|(_, counts)| counts.is_some_and(|it| self.is_released(it)));
         if run
             .timeline
             .may_rewind(&(self.began..ended.map_or(FOREVER, |(seen, _)| seen.end)))
@@ -174,14 +203,15 @@ impl Batch {
         }
 
         self.check_follow_up(run)?;
+        self.check_completeness(last)?;
         for (period, counts) in &self.counts {
-            self.check_counts(period, *counts)?;
+            self.check_counts(run, period, *counts)?;
             let is_due = counts.is_some_and(|it| it.is_closed && it.unfinished() == 0);
             let has_ended = counts.is_some_and(|it| it.has_ended);
             require!(has_ended == is_due, "it has {counts:?} in {period:?}");
         }
         for backup in &run.backups {
-            self.check_backup(number, backup)?;
+            self.check_backup(run, number, backup)?;
         }
 
         match last {
@@ -203,12 +233,50 @@ impl Batch {
         // The producer closes the batch only after its own members, so these are known.
         for (at, attempt) in &self.refusals {
             let is_late = attempt.is_some_and(|it| self.may_outlast(run, &self.attempts[&it]));
-            require!(is_late && self.open_until() <= *at, "it refuses a member at {at:?}");
+            let first_end = if self.may_reopen(run) {
+                self.closing.unwrap_or(FOREVER)
+            } else {
+                self.open_until()
+            };
+            require!(is_late && first_end <= *at, "it refuses a member at {at:?}");
         }
         Ok(())
     }
 
-    /// Returns a time before which the batch has certainly not ended.
+    /// Checks that a follow-up begins by itself if all members are done or it does not need that, and only then.
+    fn check_completeness(&self, last: Option<BatchCounts>) -> Verdict {
+        if let Some(forced) = self.forced {
+            require!(self.followed_up.is_none_or(|at| at >= forced), "its follow-up has failed");
+            require!(
+                !last.is_some_and(|counts| self.is_released(counts)),
+                "its follow-up is held back despite {last:?}"
+            );
+            return Ok(());
+        }
+
+        let Some(began) = self.followed_up.filter(|_| !self.may_be_incomplete) else {
+            return Ok(());
+        };
+        for (id, _) in self.members.iter().filter(|(_, member)| member.joined.is_some()) {
+            let is_done = self.successes(*id).any(|it| it.period.end <= began);
+            require!(is_done, "its follow-up begins though {id} is not done");
+        }
+        Ok(())
+    }
+
+    /// Whether these counts have made the follow-up ready. They never change afterwards.
+    fn is_released(&self, counts: BatchCounts) -> bool {
+        counts.has_ended && (self.may_be_incomplete || counts.done == counts.total)
+    }
+
+    /// Whether a failed member can have been retried or completed after an end that has held the follow-up back.
+    fn may_reopen(&self, run: &Run<'_>) -> bool {
+        let mut successes = self.attempts.values().filter(|it| it.ending == Some(TaskEnding::Done));
+        !self.may_be_incomplete
+            && (!self.retries.is_empty() || successes.any(|it| self.may_be_given_up(run, it)))
+    }
+
+    /// Returns a time before which the batch has certainly not ended for good.
     fn open_until(&self) -> Duration {
         let open = self.counts.iter().filter(|(_, counts)| counts.is_none_or(|it| !it.has_ended));
         open.map(|(period, _)| period.start)
@@ -222,10 +290,14 @@ impl Batch {
         self.may_be_retried_late(attempt.member) || late.any(|it| self.may_be_given_up(run, it))
     }
 
+    /// Whether a member can have been retried after the follow-up became ready. If that needs all members, a retry
+    /// reopens the batch instead.
     fn may_be_retried_late(&self, id: JobId) -> bool {
-        self.retries
-            .values()
-            .any(|(member, by)| *member == id && *by >= self.open_until())
+        self.may_be_incomplete
+            && self
+                .retries
+                .values()
+                .any(|(member, by)| *member == id && *by >= self.open_until())
     }
 
     /// Whether a leader may have given up on the worker of an attempt before it has heard the outcome.
@@ -244,7 +316,7 @@ impl Batch {
     }
 
     /// Checks counts against what had happened by then, and against all earlier counts.
-    fn check_counts(&self, period: &Period, counts: Option<BatchCounts>) -> Verdict {
+    fn check_counts(&self, run: &Run<'_>, period: &Period, counts: Option<BatchCounts>) -> Verdict {
         let is_before = |time: Option<Duration>| time.is_some_and(|at| at < period.start);
         let has_begun = |time: Option<Duration>| time.is_some_and(|at| at <= period.end);
 
@@ -276,7 +348,8 @@ impl Batch {
             let has_grown = before.total <= now.total
                 && before.done <= now.done
                 && before.removed <= now.removed;
-            let is_possible = if before.has_ended { before == now } else { has_grown };
+            let is_fixed = self.is_released(before) || (before.has_ended && !self.may_reopen(run));
+            let is_possible = if is_fixed { before == now } else { has_grown };
             require!(is_possible, "it has {now:?} in {period:?}, after {before:?}");
         }
         Ok(())
@@ -328,10 +401,11 @@ impl Batch {
     }
 
     /// Checks that a backup has the counts, and exactly the jobs that the batch still waits for and releases.
-    fn check_backup(&self, number: u64, backup: &Restored) -> Verdict {
+    fn check_backup(&self, run: &Run<'_>, number: u64, backup: &Restored) -> Verdict {
         let period = &backup.period;
         let counts = backup.batches.get(&number).copied().flatten();
-        self.check_counts(period, counts).map_err(|why| format!("in a backup, {why}"))?;
+        self.check_counts(run, period, counts)
+            .map_err(|why| format!("in a backup, {why}"))?;
         let Some(counts) = counts.filter(|it| !it.has_ended) else {
             return Ok(());
         };

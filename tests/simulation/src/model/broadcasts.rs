@@ -20,7 +20,7 @@ use crate::{
 };
 
 pub(super) fn check(run: &Run<'_>) -> Verdict {
-    gaps(run)?;
+    counts(run)?;
     subscriptions(run)?;
     for end in run.facts.ends.values() {
         let End::Receiver(options) = end.kind else {
@@ -37,7 +37,7 @@ pub(super) fn check(run: &Run<'_>) -> Verdict {
 
 /// Checks that each gap between two copies from one sender has been reported by the time that the second one arrives,
 /// and that a receiver without `may_miss` has a gap only after a fault.
-fn gaps(run: &Run<'_>) -> Verdict {
+fn counts(run: &Run<'_>) -> Verdict {
     let (mut last, mut unreported) = (BTreeMap::new(), BTreeMap::<EndId, i64>::new());
     for Entry { at, event, .. } in run.history {
         if let Event::Missed(end, count) = event {
@@ -179,7 +179,7 @@ fn subscriptions(run: &Run<'_>) -> Verdict {
 }
 
 /// Returns the accepted messages of a sender that a receiver with these options should get a copy of.
-fn copies<'a>(
+pub(super) fn copies<'a>(
     run: &'a Run<'_>,
     sender: EndId,
     options: ReceiverOptions,

@@ -1,6 +1,6 @@
 //! A call runs at most as often as it allows, ends by its timeout, and fails only for the cause that its error names. A
-//! private channel ends properly unless a process is lost. An ordered server begins the calls to all in order, and a
-//! majority leaves out no server (`docs/calls.md`).
+//! private channel ends properly unless a process is lost. Each server begins the calls to all in order. A majority
+//! leaves out no server, and counts no `Err` (`docs/calls.md`).
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -16,7 +16,7 @@ use super::{
     timeline::TRANSIT,
 };
 use crate::{
-    history::{CallMode, End, EndId, Entry, Event, Kind, Offer, Outcome, StreamEnd},
+    history::{CallMode, End, EndId, Entry, Event, Kind, Offer, Outcome, Quorum, StreamEnd},
     plan::{FaultKind, MAX_MESSAGE_BYTES},
 };
 
@@ -40,7 +40,7 @@ pub(super) fn check(run: &Run<'_>) -> Verdict {
     // On several threads, the history does not show which of two calls was first.
     if run.timeline.is_timed() {
         for server in run.facts.ends.values() {
-            if matches!(server.kind, End::Server { is_ordered: true, .. }) {
+            if matches!(server.kind, End::Server { .. }) {
                 order(run, server)?;
             }
         }
@@ -50,6 +50,9 @@ pub(super) fn check(run: &Run<'_>) -> Verdict {
             Event::Answered(id, answer) => {
                 let error = answer.as_ref().err();
                 end_of_call(run, &run.facts.messages[id], *at, error)?;
+            }
+            Event::Gathered(id, quorum) => {
+                require!(is_true(*quorum), "the call {id:?} ends with {quorum:?}");
             }
             Event::StreamEnded(began, end @ (StreamEnd::Short | StreamEnd::SenderLost)) => {
                 let has_cause = match end {
@@ -64,6 +67,13 @@ pub(super) fn check(run: &Run<'_>) -> Verdict {
         }
     }
     Ok(())
+}
+
+/// Whether a call has succeeded exactly if the replies that count came from most of all servers, known or not.
+fn is_true(quorum: Quorum) -> bool {
+    let Quorum { out_of, counts_errors, successes, errors, is_reached } = quorum;
+    let counted = if counts_errors { errors } else { successes };
+    is_reached == (counted > out_of / 2)
 }
 
 /// Checks that a server begins each client's calls to all in order, and without gaps.

@@ -263,6 +263,15 @@ impl OpenEnd {
         }
     }
 
+    /// Whether it is a consumer that stays open, and behaves well once the faults have ended.
+    pub(super) fn is_steady(&self) -> bool {
+        match self.kind {
+            End::Receiver(options) => options.is_steady,
+            End::Worker { is_steady, .. } => is_steady,
+            End::Sender(_) | End::Queue | End::Client | End::Server { .. } => false,
+        }
+    }
+
     /// Returns when the program began to close it, or [`FOREVER`].
     pub(super) fn closing_at(&self) -> Duration {
         self.closing.map_or(FOREVER, |moment| moment.at)

@@ -9,7 +9,7 @@ use super::{
     require,
     timeline::TRANSIT,
 };
-use crate::history::{End, Entry, Event};
+use crate::history::{End, Entry, Event, Kind};
 
 /// What each lane may hold beyond `limits.retained`, besides one message.
 const LANE_BYTES: usize = 64 << 10;
@@ -55,7 +55,7 @@ pub(super) fn check(run: &Run<'_>) -> Verdict {
         let is_letter = |message: &&Message<'_>| {
             Some(message.process) == *process
                 && message.done().is_none()
-                && !message.handouts.is_empty()
+                && (!message.handouts.is_empty() || message.content.kind == Kind::Refunded)
                 && message.offered.at < *at
         };
         let letters = || {

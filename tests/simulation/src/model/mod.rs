@@ -7,8 +7,10 @@ mod accounting;
 mod batches;
 mod broadcasts;
 mod calls;
+mod claims;
 mod delays;
 mod facts;
+mod gaps;
 mod health;
 mod imports;
 mod long_jobs;
@@ -21,6 +23,7 @@ mod refreshes;
 mod repeats;
 mod replicated;
 mod restore;
+mod shutdowns;
 mod singleton;
 mod subjects;
 mod tasks;
@@ -51,12 +54,15 @@ const PROMISES: &[Promise] = &[
     ("nodes stay healthy", health::check),
     ("no value differs", values::check),
     ("all that is acknowledged is accounted for", accounting::check),
+    ("shutdowns", shutdowns::check),
     ("repeats only where a rule allows them", repeats::check),
     ("order", order::check),
     ("broadcasts", broadcasts::check),
+    ("gaps of plain receivers", gaps::check),
     ("subjects", subjects::check),
     ("receivers end with their senders", imports::check),
     ("replicated queues", replicated::check),
+    ("what a job claims once it is over", claims::check),
     ("the move of a local queue", moves::check),
     ("handlers, limits and schedules", tasks::check),
     ("one holder of a singleton", singleton::check),

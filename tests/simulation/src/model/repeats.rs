@@ -7,6 +7,7 @@ use super::{
     Run, Verdict,
     facts::{Handout, Message},
     require,
+    shutdowns::may_keep_attempt,
 };
 use crate::{
     history::{End, Entry, Event, Offer, Outcome},
@@ -47,7 +48,9 @@ fn attempts(run: &Run<'_>, message: &Message<'_>) -> Verdict {
     let most = run.plan.channel(message.channel).map_or(0, |channel| channel.max_attempts());
     // An attempt that is handed back too late may have counted, but need not.
     let is_counted = |handout: &&Handout| {
-        handout.attempt.is_some() && handout.outcome != Some(Outcome::HandedBack)
+        handout.attempt.is_some()
+            && handout.outcome != Some(Outcome::HandedBack)
+            && !may_keep_attempt(run, handout, most)
     };
     let count = handouts.iter().filter(is_counted).count();
     require!(count <= most, "{id:?} has had {count} attempts instead of {most}");

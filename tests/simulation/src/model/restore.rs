@@ -27,8 +27,8 @@ pub(super) struct Restored {
     pub(super) jobs: BTreeMap<&'static str, Vec<QueueJob>>,
     pub(super) subscriptions: BTreeMap<&'static str, Vec<(String, Interest)>>,
     pub(super) batches: BTreeMap<u64, Option<BatchCounts>>,
-    /// The follow-ups that still wait for their batch once the restore is resumed and all members are discarded.
-    pub(super) stuck: Vec<QueueJob>,
+    /// The follow-ups of the backup, once the restore is resumed and all members are discarded.
+    pub(super) last_follow_ups: Vec<QueueJob>,
 }
 
 pub(super) fn restore_all(history: &[Entry]) -> Result<Vec<Restored>, String> {
@@ -79,8 +79,7 @@ async fn restore(
 
     node.resume_restored().await?;
     node.jobs::<()>(MEMBERS).await?.change(QueueChange::DiscardAll(None)).await?;
-    restored.stuck = list(&node, FOLLOW_UPS).await?;
-    restored.stuck.retain(|job| job.after_batch.is_some());
+    restored.last_follow_ups = list(&node, FOLLOW_UPS).await?;
     Ok(restored)
 }
 

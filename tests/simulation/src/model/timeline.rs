@@ -22,7 +22,8 @@ pub(super) struct Timeline {
     /// When each process has started its node.
     starts: BTreeMap<ProcessId, Duration>,
     boots: BTreeMap<ProcessId, Duration>,
-    hasty: Vec<ProcessId>,
+    /// The time that each graceful shutdown was given.
+    shutdowns: BTreeMap<ProcessId, Period>,
     /// The period whose changes to replicated queues a recovery may have undone.
     rewound: Option<Period>,
     lane: Duration,
@@ -34,6 +35,7 @@ impl Timeline {
         let (mut faults, mut endings, mut starts) =
             (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
         let mut boots = BTreeMap::new();
+        let mut shutdowns = BTreeMap::new();
         for Entry { at, process, event } in history {
             match (event, process) {
                 (Event::FaultBegan(id, fault), _) => {
@@ -45,16 +47,18 @@ impl Timeline {
                 (Event::Ended(ending), Some(process)) => {
                     endings.insert(*process, (*at, *ending));
                 }
+                (Event::ShuttingDown(within), Some(process)) => {
+                    shutdowns.insert(*process, *at..*at + *within);
+                }
                 (Event::Booted, Some(process)) => _ = boots.insert(*process, *at),
                 (Event::Started(_), Some(process)) => _ = starts.insert(*process, *at),
                 _ => {}
             }
         }
-        let is_hasty = |entry: &&Entry| matches!(entry.event, Event::ShuttingDown(within) if within < RECOVERY);
         let mut timeline = Self {
             starts,
             boots,
-            hasty: history.iter().filter(is_hasty).filter_map(|entry| entry.process).collect(),
+            shutdowns,
             rewound: None,
             faults: faults.into_values().collect(),
             endings,
@@ -196,7 +200,22 @@ impl Timeline {
 
     /// Whether a process has had too little time for its shutdown to wait for an election.
     pub(super) fn is_hasty(&self, process: ProcessId) -> bool {
-        self.hasty.contains(&process)
+        self.shutdowns
+            .get(&process)
+            .is_some_and(|given| given.end - given.start < RECOVERY)
+    }
+
+    /// Returns until when the shutdown of a process has waited for its jobs at least, or [`FOREVER`] without one.
+    pub(super) fn end_of_grace(&self, process: ProcessId) -> Duration {
+        let given = self.shutdowns.get(&process);
+        given.map_or(FOREVER, |given| given.start + (given.end - given.start) * 4 / 5)
+    }
+
+    /// Returns when a machine was frozen.
+    pub(super) fn freezes(&self, machine: usize) -> Vec<Period> {
+        let is_own = |fault: &Fault| fault.kind == FaultKind::Freeze && fault.machine == machine;
+        let own = self.faults.iter().filter(|(_, fault)| is_own(fault));
+        own.map(|(period, _)| period.clone()).collect()
     }
 
     fn is_free_of(

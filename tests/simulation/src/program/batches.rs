@@ -1,8 +1,12 @@
 //! Batches whose producers run again, and whose members fail, expire, add members, and are retried and cancelled.
+//! Most follow-ups need a complete batch.
 
 use std::{error::Error, time::Duration};
 
-use dchan::{Job, JobId, JobStatus, OpenQueueError, PushError, QueueError, ReplicatedQueue};
+use dchan::{
+    Job, JobId, JobState, JobStatus, OpenQueueError, PushError, QueueChange, QueueError,
+    ReplicatedQueue,
+};
 use futures::future::join_all;
 use tokio::time::{sleep, timeout_at};
 
@@ -16,7 +20,7 @@ use crate::{
     history::{BatchEvent, Effect, Ending, Event, TaskEnding},
     plan::{
         BACKOFF, Feature,
-        batches::{FOLLOW_UPS, MEMBERS},
+        batches::{FOLLOW_UPS, MEMBERS, may_be_incomplete},
     },
     random::{chance, pick},
 };
@@ -72,7 +76,8 @@ pub(super) fn conclude(app: &App) {
     });
 }
 
-/// Runs each producer once more, waits until all members and follow-ups are over, and records how they have ended.
+/// Runs each producer once more, waits until all members are over, and records how they have ended. It then forces the
+/// follow-ups that have not run.
 async fn finish_all(app: &App) -> Option<()> {
     let numbers = Vec::from_iter(app.world.batches.lock().keys().copied());
     let batches = numbers.into_iter().map(|number| Batch { app: app.clone(), number });
@@ -82,9 +87,30 @@ async fn finish_all(app: &App) -> Option<()> {
     let members = app.expect("opening", despite_full_disks(|| open_members(app)).await)?;
     let follow_ups = app.expect("opening", despite_full_disks(|| open_follow_ups(app)).await)?;
     drain(app, &members).await?;
+
+    // Members no longer fail, so this completes the batches that have lost none.
+    let repaired = batches.iter().filter(|_| chance(0.5));
+    let repairs: Vec<_> = repaired.map(|batch| batch.retry_all(&members)).collect();
+    join_all(repairs).await;
+    drain(app, &members).await?;
+
+    // A retry of all failed jobs must force no follow-up.
+    let retried = despite_full_disks(|| follow_ups.change(QueueChange::Retry(None))).await;
+    app.expect("retrying follow-ups", retried)?;
     drain(app, &follow_ups).await?;
 
     join_all(batches.iter().map(|batch| batch.record_end(&members))).await;
+    force_all(app, &follow_ups).await?;
+    drain(app, &follow_ups).await
+}
+
+async fn force_all(app: &App, follow_ups: &ReplicatedQueue<FollowUp>) -> Option<()> {
+    let failed = follow_ups.jobs(JobState::Failed, None, usize::MAX).await;
+    for job in app.expect("listing follow-ups", failed)? {
+        let (batch, _) = app.expect("reading a follow-up", follow_ups.read(job.id).await)??;
+        app.record(Event::Batch(batch, BatchEvent::Forcing));
+        app.expect("forcing a follow-up", despite_full_disks(|| follow_ups.retry(job.id)).await)?;
+    }
     Some(())
 }
 
@@ -142,12 +168,8 @@ async fn interfere(app: App) -> Option<()> {
     if chance(0.3) {
         batch.record(BatchEvent::Cancelling(member));
         queue.cancel(member).await.ok()?;
-    } else if queue.state(member).await.ok()? == JobStatus::Failed {
-        let request = batch.app.world.history.next_number();
-        batch.record(BatchEvent::Retrying(request, member));
-        let is_applied = queue.retry(member).await.ok()?;
-        let effect = if is_applied { Effect::Applied } else { Effect::None };
-        batch.record(BatchEvent::Retried(request, effect));
+    } else {
+        batch.retry_if_failed(&queue, member).await.ok()?;
     }
     batch.count().await.ok()
 }
@@ -168,6 +190,14 @@ impl Batch {
     fn first_members(&self) -> Vec<JobId> {
         (0..self.number % 6)
             .map(|position| self.id().child(&position.to_string()))
+            .collect()
+    }
+
+    /// Returns the ids of the first members, and of those that these may add.
+    fn possible_members(&self) -> Vec<JobId> {
+        self.first_members()
+            .into_iter()
+            .flat_map(|first| [first, first.child(CHILD)])
             .collect()
     }
 
@@ -203,8 +233,13 @@ impl Batch {
 
         let began = app.world.history.now();
         let push = app.world.history.next_number();
+        let mut closing = follow_ups.push((self.number, push)).after_batch(self.id());
+        if may_be_incomplete(self.number) {
+            closing = closing.even_if_incomplete();
+        }
+
         self.record(BatchEvent::Closing);
-        let closed = follow_ups.push((self.number, push)).after_batch(self.id()).await;
+        let closed = closing.await;
         self.record(BatchEvent::Closed(push, began, result_of(&closed)));
         closed?;
         Ok(())
@@ -266,6 +301,31 @@ impl Batch {
         Some(())
     }
 
+    async fn retry_all(&self, members: &ReplicatedQueue<Member>) -> Option<()> {
+        for member in self.possible_members() {
+            let retried = despite_full_disks(|| self.retry_if_failed(members, member)).await;
+            self.app.expect("retrying a member", retried)?;
+        }
+        Some(())
+    }
+
+    async fn retry_if_failed(
+        &self,
+        members: &ReplicatedQueue<Member>,
+        member: JobId,
+    ) -> Result<(), QueueError> {
+        if members.state(member).await? != JobStatus::Failed {
+            return Ok(());
+        }
+
+        let request = self.app.world.history.next_number();
+        self.record(BatchEvent::Retrying(request, member));
+        let is_applied = members.retry(member).await?;
+        let effect = if is_applied { Effect::Applied } else { Effect::None };
+        self.record(BatchEvent::Retried(request, effect));
+        Ok(())
+    }
+
     async fn count(&self) -> Result<(), QueueError> {
         let began = self.app.world.history.now();
         let counts = self.app.node.batch(self.id()).counts().await?;
@@ -274,11 +334,9 @@ impl Batch {
     }
 
     async fn record_end(&self, members: &ReplicatedQueue<Member>) -> Option<()> {
-        for first in self.first_members() {
-            for id in [first, first.child(CHILD)] {
-                let status = self.app.expect("asking for a member", members.state(id).await)?;
-                self.record(BatchEvent::Over(id, status));
-            }
+        for id in self.possible_members() {
+            let status = self.app.expect("asking for a member", members.state(id).await)?;
+            self.record(BatchEvent::Over(id, status));
         }
         self.app.expect("counting a batch", self.count().await)
     }

@@ -1,4 +1,4 @@
-//! Clients and servers of a service that echoes its requests, with timeouts, retries, hedging and scatter-gather.
+//! Clients and servers of a service that echoes its requests as `Ok` or as `Err`, with timeouts, retries, hedging and scatter-gather.
 
 use std::{future::pending, panic::resume_unwind, time::Duration};
 
@@ -11,12 +11,16 @@ use super::{
     message::{Message, New, Old},
 };
 use crate::{
-    history::{Attempt, CallMode, Content, End, EndId, Event, Kind, MessageId, Offer, Outcome},
+    history::{
+        Attempt, CallMode, Content, End, EndId, Event, Kind, MessageId, Offer, Outcome, Quorum,
+    },
     plan::Feature,
     random::{chance, pick},
 };
 
 const SERVICE: &str = "echo";
+
+type Echo<T> = Result<T, T>;
 
 /// Records the end of a handler, even if it is cancelled.
 struct Handling {
@@ -67,17 +71,17 @@ async fn serve_a_while(app: App) -> Option<()> {
 
 async fn serve<T: Message>(app: &App) -> Option<(EndId, Server)> {
     let (own, slots) = (app.clone(), pick(&[1, 2, 256]));
-    let is_ordered = chance(0.5);
     // A handler may run before the server's future has completed.
-    let id = app.opened(SERVICE, End::Server { slots, is_old: T::IS_OLD, is_ordered });
+    let id = app.opened(SERVICE, End::Server { slots, is_old: T::IS_OLD });
     let mut open = app.node.serve(SERVICE, move |request: T| handle(own.clone(), id, request));
-    if is_ordered {
+    // The calls to all must begin in order without this option too.
+    if chance(0.3) {
         open = open.ordered();
     }
     Some((id, app.expect("opening a server", open.at_once(slots).await)?))
 }
 
-async fn handle<T: Message>(app: App, server: EndId, request: T) -> T {
+async fn handle<T: Message>(app: App, server: EndId, request: T) -> Echo<T> {
     let content = request.content(&Headers::default());
     let from = CallContext::current().expect("a handler has a context").from();
     app.record(Event::Began(server, content, Attempt { from, number: 1, job: None }));
@@ -92,11 +96,11 @@ async fn handle<T: Message>(app: App, server: EndId, request: T) -> T {
         resume_unwind(Box::new("poison"));
     }
     handling.end_with(Outcome::Done);
-    request
+    if chance(0.3) { Err(request) } else { Ok(request) }
 }
 
 async fn session<T: Message>(app: App) -> Option<()> {
-    let client = app.expect("opening a client", app.node.client::<T, T>(SERVICE).await)?;
+    let client = app.expect("opening a client", app.node.client::<T, Echo<T>>(SERVICE).await)?;
     let id = app.opened(SERVICE, End::Client);
     for _ in 0..fastrand::u8(1..16) {
         let mut content = Content { has_header: false, ..app.draw_any_content::<T>() };
@@ -112,13 +116,13 @@ async fn session<T: Message>(app: App) -> Option<()> {
     Some(())
 }
 
-async fn call<T: Message>(app: App, end: EndId, client: Client<T, T>, content: Content) {
+async fn call<T: Message>(app: App, end: EndId, client: Client<T, Echo<T>>, content: Content) {
     use CallMode::{All, Hedged, Idempotent, Majority, Once, ToCompletion};
     let mode = pick(&[Once, Once, ToCompletion, Idempotent, Hedged, All, Majority]);
     let within = Duration::from_millis(pick(&[100, 1000, 4000]));
     app.record(Event::Offered(end, content, Offer::Call { within, mode }));
-    let on_answer = |answer: Result<T, _>| {
-        let answer = answer.map(|answer| answer.content(&Headers::default()));
+    let on_answer = |answer: Result<Echo<T>, _>| {
+        let answer = answer.map(|(Ok(echo) | Err(echo))| echo.content(&Headers::default()));
         app.record(Event::Answered(content.id, answer));
     };
     let one = || client.call(T::new(content)).within(within);
@@ -135,13 +139,25 @@ async fn call<T: Message>(app: App, end: EndId, client: Client<T, T>, content: C
             return;
         }
         Majority => {
-            // All servers give the same answer, so either all answers count or none.
-            let counts = chance(0.8);
-            let asked = client.call_all(T::new(content)).within(within);
-            let quorum = asked.counting(move |_| counts).majority().await;
-            assert!(counts || quorum.is_err(), "answers that do not count have made a majority");
+            let mut asked = client.call_all(T::new(content)).within(within);
+            let counts_errors = chance(0.2);
+            if counts_errors {
+                asked = asked.counting(Result::is_err);
+            }
 
-            for (_, answer) in quorum.unwrap_or_else(|error| error.answers) {
+            // With fewer or far more than the known servers, the request would not be sent.
+            let known = asked.servers();
+            let out_of = known + usize::from(known != 1 && chance(0.3));
+            let result = asked.out_of(out_of).majority().await;
+
+            let is_reached = result.is_ok();
+            let answers = result.unwrap_or_else(|error| error.answers);
+            let successes = answers.iter().filter(|(_, echo)| echo.is_ok()).count();
+            let errors = answers.len() - successes;
+            let quorum = Quorum { out_of, counts_errors, successes, errors, is_reached };
+            app.record(Event::Gathered(content.id, quorum));
+
+            for (_, answer) in answers {
                 on_answer(Ok(answer));
             }
             return;

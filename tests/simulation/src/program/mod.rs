@@ -6,6 +6,7 @@
 mod backups;
 mod batches;
 mod calls;
+mod claims;
 mod conversions;
 mod deletions;
 mod imports;
@@ -33,7 +34,10 @@ use std::{error::Error, ops::Deref, sync::Arc, time::Duration};
 use dchan::{Node, internal::queue_client};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
-pub(crate) use self::{monitor::measure, troubles::check as check_overview};
+pub(crate) use self::{
+    monitor::{count_lost, measure},
+    troubles::check as check_overview,
+};
 use crate::{
     history::{End, EndId, Event, MessageId},
     plan::{ChannelPlan, Feature, Plan},
@@ -73,6 +77,7 @@ pub(crate) fn start(app: &App) {
     refreshes::start(app);
     backups::start(app);
     deletions::start(app);
+    claims::start(app);
     moves::start(app);
 }
 
@@ -102,6 +107,7 @@ pub(crate) fn conclude(app: App) {
     batches::conclude(&app);
     outbox::conclude(&app);
     refreshes::conclude(&app);
+    claims::conclude(&app);
     moves::conclude(&app);
     for channel in app.channels() {
         receivers::conclude(&channel);

@@ -31,8 +31,13 @@ pub(super) fn start(app: &App) {
 
 pub(super) fn conclude(app: &App) {
     measure(&app.process, &app.node);
-    let ledger = app.node.metrics().ledger;
-    app.record(Event::Astray(ledger.unknown + ledger.dropped.total()));
+    app.record(Event::Astray(count_lost(&app.node)));
+}
+
+/// Returns the number of messages that the ledger of a node counts as unknown or dropped.
+pub(crate) fn count_lost(node: &Node) -> u64 {
+    let ledger = node.metrics().ledger;
+    ledger.unknown + ledger.dropped.total()
 }
 
 /// Records the state of a node that is not shutting down, and returns it.

@@ -95,7 +95,7 @@ impl<'a> Relay<'a> {
     }
 
     fn item(&self, row: usize) -> Item {
-        let mut push = Push::new(JobId(row as u128));
+        let mut push = Push::new(id_of(row));
         push.job.remember = millis(KEEP_OUTCOMES);
         push.job.unique = has_key(row).then(|| "key".into());
 
@@ -109,11 +109,16 @@ impl<'a> Relay<'a> {
     /// Lists the queue, and discards up to so many jobs. The first row stays, and keeps its key.
     async fn make_room(&self, most: usize) -> Result<(), QueueError> {
         let jobs = self.queue.jobs(JobState::Waiting, None, usize::MAX).await?;
-        let rows = jobs.iter().map(|job| (job.id.0 as usize, job.number)).collect();
+        let rows = jobs.iter().map(|job| (job.id.0 as usize - 1, job.number)).collect();
         self.app.record(Event::Outbox(OutboxEvent::Listed(rows)));
 
-        let later = jobs.iter().filter(|job| job.id != JobId(0));
+        let later = jobs.iter().filter(|job| job.id != id_of(0));
         try_join_all(later.take(most).map(|job| self.queue.discard(job.id))).await?;
         Ok(())
     }
+}
+
+/// The ids begin with 1, because the nil id is refused.
+fn id_of(row: usize) -> JobId {
+    JobId(row as u128 + 1)
 }

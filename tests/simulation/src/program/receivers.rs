@@ -214,6 +214,7 @@ impl<T: Message> Session<T> {
                 Err(RecvError::Undecodable { .. }) => {
                     self.channel.record(Event::Undecodable(self.id));
                 }
+                Err(RecvError::Gap) => self.channel.record(Event::Gap(self.id)),
                 result => break self.channel.expect("recv", result)?,
             }
         };

@@ -104,20 +104,21 @@ async fn feed(channel: Channel) {
 }
 
 impl<T: Message> Session<T> {
-    async fn open(channel: Channel, options: SenderOptions) -> Option<Self> {
+    async fn open(channel: Channel, mut options: SenderOptions) -> Option<Self> {
         let own = channel.own();
         let mut open = channel.node.sender::<T>(own.name).retry_after(BACKOFF.0..=BACKOFF.1);
-        if let Some(attempts) = own.attempts {
+        if let Some(attempts) = own.attempts.filter(|_| channel.plan().has(Feature::AtLeastOnce)) {
+            // This option implies the other one.
             open = open.attempts(attempts);
+            options.at_least_once = true;
+        } else if options.at_least_once {
+            open = open.at_least_once();
         }
         if let Some(name) = own.dead_letters {
             open = open.dead_letters(name);
         }
         if let Some(pick) = options.pick {
             open = open.pick(pick);
-        }
-        if options.at_least_once {
-            open = open.at_least_once();
         }
         if options.is_keyed {
             open = open.keyed(|message| message.parts().1);

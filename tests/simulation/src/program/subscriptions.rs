@@ -4,6 +4,7 @@
 
 use std::{future::pending, time::Duration};
 
+use dchan::RecvError;
 use tokio::time::timeout;
 
 use super::App;
@@ -49,12 +50,18 @@ async fn subscribe(app: App) -> Option<()> {
     let mut news = app.expect("opening a receiver", opened)?;
     let answer = client.call(number).within(ANSWER_TIMEOUT).await;
     let arrival = async {
-        while let Some(Some(found)) = app.expect("recv", news.recv().await) {
-            if found == number {
-                return true;
+        loop {
+            let next = match news.recv().await {
+                // The model demands a cause if the broadcast does not follow.
+                Err(RecvError::Gap) => continue,
+                next => app.expect("recv", next).flatten(),
+            };
+            match next {
+                Some(found) if found == number => return true,
+                Some(_) => {}
+                None => return false,
             }
         }
-        false
     };
     let result = match answer {
         Ok(true) => Ok(timeout(ANSWER_TIMEOUT, arrival).await.unwrap_or(false)),

@@ -221,7 +221,7 @@ fn draw_options(app: &App) -> TaskOptions {
     TaskOptions {
         priority: pick(&[Priority::High, Priority::Normal, Priority::Normal, Priority::Low]),
         group: pick(&[None, Some("x"), Some("x"), Some("y")]),
-        expires_after: chance(0.2).then(|| app.plan().up_to(1500)),
+        expires_after: chance(0.2).then(|| Duration::from_millis(1) + app.plan().up_to(1500)),
         key: None,
         attempts: None,
     }

@@ -1,5 +1,7 @@
 //! Workers, which finish, fail, refuse and hand back the jobs of senders and queues.
 
+use std::future::pending;
+
 use dchan::{Job, Worker};
 use tokio::time::{Instant, timeout_at};
 
@@ -21,6 +23,9 @@ const MANY: usize = 3;
 
 /// The longest time for which a long job runs before it hands itself back.
 const LONG_JOB_MILLIS: u64 = 20_000;
+
+/// The reasons of failed attempts. Those that the library has for other causes must not change what a failure costs.
+const REASONS: [&str; 3] = ["failed", "the worker stopped", "its worker has snoozed it"];
 
 /// An open worker.
 struct Session<T: Message> {
@@ -183,6 +188,14 @@ impl Style {
         if self.longest_job > 0 {
             channel.pause(self.longest_job).await;
         }
+
+        // In a series of planned handovers, each shutdown must end in good time.
+        let is_shutting_down = channel.process.node.lock().is_none();
+        if is_shutting_down && !channel.plan().are_failovers_planned && chance(0.05) {
+            channel.record(Event::Outlasting(self.id, id));
+            return pending().await;
+        }
+
         let settle = |outcome| channel.record(Event::Settled(self.id, id, outcome));
         if channel.plan().has_failovers && channel.is_active() && chance(0.05) {
             self.outlast_leaders(Job::stopping(&job)).await;
@@ -219,7 +232,7 @@ impl Style {
             }
             _ => {
                 settle(Outcome::Failed(BACKOFF.0));
-                job.fail("failed");
+                job.fail(pick(&REASONS));
             }
         }
     }

@@ -6,7 +6,7 @@ mod process;
 mod scheduler;
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     path::{Path, PathBuf},
     sync::{
         Arc,
@@ -50,6 +50,8 @@ pub(crate) struct World {
     pub(crate) tasks: Mutex<Vec<JobId>>,
     /// The numbers of all batches, each with the process of a producer that has not finished.
     pub(crate) batches: Mutex<BTreeMap<u64, Option<Arc<Process>>>>,
+    /// The numbers of the stories whose queues may still exist.
+    pub(crate) stories: Mutex<BTreeSet<u64>>,
     /// All leases of the singleton so far.
     pub(crate) leases: Mutex<Vec<Lease>>,
     /// A job of the local queue has been seen in the replicated one.
@@ -123,6 +125,7 @@ impl World {
             replicated_jobs: Mutex::default(),
             tasks: Mutex::default(),
             batches: Mutex::default(),
+            stories: Mutex::default(),
             leases: Mutex::default(),
             has_moved_jobs: AtomicBool::new(false),
             has_task_limits: AtomicBool::new(false),

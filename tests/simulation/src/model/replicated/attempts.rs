@@ -15,6 +15,7 @@ use crate::{
         Run, Verdict,
         facts::{Handout, Message, OpenEnd},
         require,
+        shutdowns::may_keep_attempt,
         timeline::{FOREVER, RECOVERY, TRANSIT},
     },
     plan::FaultKind,
@@ -80,7 +81,8 @@ fn limit(queue: &Queue<'_>, job: &Job<'_>) -> Verdict {
         .message
         .handouts
         .iter()
-        .filter(|one| one.outcome != Some(Outcome::HandedBack));
+        .filter(|one| one.outcome != Some(Outcome::HandedBack))
+        .filter(|one| !may_keep_attempt(queue.run, one, most));
     let used = used.filter(|one| !queue.run.timeline.may_rewind(&(one.began.at..one.began.at)));
     let number = |one: &Handout| Some(one.attempt?.number as usize);
     let numbers: Vec<_> = match queue.lowered_at {
@@ -208,16 +210,10 @@ fn last_inbox(queue: &Queue<'_>, job: &Job<'_>, handout: &Handout, arrived: Dura
 pub(super) fn may_be_failed(queue: &Queue<'_>, job: &Job<'_>, by: Duration) -> bool {
     let run = queue.run;
     let message = job.message;
-    let is_final = |handout: &Handout| {
-        let is_last = handout
-            .attempt
-            .is_some_and(|it| it.number as usize >= queue.plan.max_attempts());
-        handout.outcome == Some(Outcome::Refused) || (is_last && handout.has_failed())
-    };
     if message
         .handouts
         .iter()
-        .any(|handout| handout.ended_at() <= by && is_final(handout))
+        .any(|handout| handout.ended_at() <= by && is_final(queue, handout))
     {
         return true;
     }
@@ -230,6 +226,45 @@ pub(super) fn may_be_failed(queue: &Queue<'_>, job: &Job<'_>, by: Duration) -> b
         |ended: &Duration| queue.retries(job).any(|it| it.period.start <= *ended);
     let since = ends.max().filter(|ended| is_known && !has_failed_before(ended));
     !is_undisturbed(run, since.unwrap_or(message.offered.at)..by)
+}
+
+/// Whether the job has certainly failed for good before the period, and has not been retried by its end.
+pub(super) fn is_surely_failed(queue: &Queue<'_>, job: &Job<'_>, period: &Period) -> bool {
+    let (run, handouts) = (queue.run, &job.message.handouts);
+    let is_retried = queue.retries(job).any(|retry| retry.period.start <= period.end);
+
+    // A queue that begins with more attempts than its plan has may give the job a further one.
+    let has_failed = |handout: &Handout| {
+        let reported = handout.ended_at() + TRANSIT;
+        is_final(queue, handout)
+            && (queue.lowered_at.is_none() || handout.outcome == Some(Outcome::Refused))
+            && reported < period.start
+            && run.timeline.is_calm(job.message.offered.at..reported)
+            && !run.timeline.may_rewind(&(handout.began.at..reported))
+    };
+    let mut states = queue.states(job.options.id);
+    let is_seen =
+        states.any(|(seen, status)| status == JobStatus::Failed && seen.end < period.start);
+    !is_retried && (is_seen || handouts.iter().any(has_failed))
+}
+
+/// Whether the job has certainly never failed for good by this time.
+pub(super) fn has_never_failed(queue: &Queue<'_>, job: &Job<'_>, by: Duration) -> bool {
+    let (run, message) = (queue.run, job.message);
+    let is_handed_out_later = |handout: &Handout| {
+        handout.began.at > by && !may_be_forgotten(run, message, handout, FOREVER)
+    };
+    let goes_on =
+        queue.retries(job).next().is_none() && message.handouts.iter().any(is_handed_out_later);
+    goes_on || !may_be_failed(queue, job, by)
+}
+
+/// Whether an attempt has ended so that no other follows it.
+fn is_final(queue: &Queue<'_>, handout: &Handout) -> bool {
+    let is_last = handout
+        .attempt
+        .is_some_and(|it| it.number as usize >= queue.plan.max_attempts());
+    handout.outcome == Some(Outcome::Refused) || (is_last && handout.has_failed())
 }
 
 /// Whether no leader and no worker is lost in the period. Leaders may hand over, and nodes may shut down in good time.

@@ -24,6 +24,9 @@ use crate::{
 
 type Period = Range<Duration>;
 
+/// How long a chosen id stays taken after its job is done, unless its push has said otherwise.
+const DEFAULT_MEMORY: Duration = Duration::from_mins(15);
+
 pub(super) fn check(run: &Run<'_>) -> Verdict {
     if !matches!(run.plan.focus, Some(Focus::Operator | Focus::Restores)) {
         copies::check(run)?;
@@ -53,7 +56,7 @@ fn result_of_push(queue: &Queue<'_>, job: &Job<'_>) -> Verdict {
     match result {
         PushResult::Added(added) => {
             require!(*added == job.options.id, "the push of {id:?} returns another id");
-            let holder = rivals.find(|other| must_hold(run, other, job, &period));
+            let holder = rivals.find(|other| must_hold(queue, other, job, &period));
             require!(
                 holder.is_none(),
                 "{id:?} is added beside {:?}",
@@ -61,8 +64,9 @@ fn result_of_push(queue: &Queue<'_>, job: &Job<'_>) -> Verdict {
             );
         }
         PushResult::Known(known) => {
-            let is_holder =
-                |other: &Job<'_>| other.options.id == *known && may_hold(run, other, job, &period);
+            let is_holder = |other: &Job<'_>| {
+                other.options.id == *known && may_hold(queue, other, job, &period)
+            };
             require!(rivals.any(is_holder), "{id:?} is known as {known}, which no job has");
         }
         PushResult::TooLarge => {
@@ -83,29 +87,50 @@ fn result_of_push(queue: &Queue<'_>, job: &Job<'_>) -> Verdict {
 }
 
 /// Whether `holder` certainly had the id or the key of `job` during the whole period.
-fn must_hold(run: &Run<'_>, holder: &Job<'_>, job: &Job<'_>, period: &Period) -> bool {
+fn must_hold(queue: &Queue<'_>, holder: &Job<'_>, job: &Job<'_>, period: &Period) -> bool {
     let (same_id, same_key) = holder.collides(job);
-    let is_remembered = same_id && !may_skip_time(run, period.end);
-    let extra = if is_remembered {
-        holder.options.remember
-    } else {
-        Duration::ZERO
+    let present = &holder.surely_present;
+    if present.start >= period.start {
+        return false;
+    }
+
+    // By default, only a job that is done leaves its id taken.
+    let may_be_discarded = queue.discards(holder).any(|it| it.period.start <= period.end);
+    let memory = match holder.options.remember {
+        _ if may_skip_time(queue.run, period.end) => Duration::ZERO,
+        Some(time) => time,
+        None if may_be_discarded => Duration::ZERO,
+        None => DEFAULT_MEMORY,
     };
-    (same_id || same_key)
-        && holder.surely_present.start < period.start
-        && period.end < holder.surely_present.end + extra
+    let has_id = same_id && period.end < present.end + memory;
+
+    // A job that has failed may have lost its key for good.
+    let has_key = same_key
+        && period.end < present.end
+        && attempts::has_never_failed(queue, holder, period.end);
+    has_id || has_key
 }
 
 /// Whether `holder` can have had the id or the key of `job` at some time in the period.
-fn may_hold(run: &Run<'_>, holder: &Job<'_>, job: &Job<'_>, period: &Period) -> bool {
-    let ((same_id, same_key), present) = (holder.collides(job), &holder.maybe_present);
+fn may_hold(queue: &Queue<'_>, holder: &Job<'_>, job: &Job<'_>, period: &Period) -> bool {
+    let (same_id, same_key) = holder.collides(job);
+    let present = &holder.maybe_present;
+    let is_done = holder.message.done().is_some_and(|done| done.at <= period.end);
+    let memory = match holder.options.remember {
+        Some(time) => time,
+        None if is_done => DEFAULT_MEMORY,
+        None => Duration::ZERO,
+    };
+
     // The clock of the group can fall behind during a fault.
-    let is_remembered = same_id
-        && !holder.options.remember.is_zero()
+    let is_remembered = !memory.is_zero()
         && present.start <= period.end
-        && (period.start <= present.end + holder.options.remember + Duration::from_millis(10)
-            || !run.timeline.is_calm(present.end..period.end));
-    holder.may_be_stored && (((same_id || same_key) && meet(present, period)) || is_remembered)
+        && (period.start <= present.end + memory + Duration::from_millis(10)
+            || !queue.run.timeline.is_calm(present.end..period.end));
+    let has_id = same_id && (meet(present, period) || is_remembered);
+    let has_key =
+        same_key && meet(present, period) && !attempts::is_surely_failed(queue, holder, period);
+    holder.may_be_stored && (has_id || has_key)
 }
 
 fn fate(queue: &Queue<'_>, job: &Job<'_>) -> Verdict {

@@ -121,7 +121,10 @@ async fn push<T: Message>(
     let content = channel.fit_to_disks(content);
     let options @ PushOptions { id, unique, delay, remember } = draw_options(channel, content);
     let push = queue.push(T::new(content)).headers(headers_of(content));
-    let mut push = push.id(id).after(delay).remember(remember);
+    let mut push = push.id(id).after(delay);
+    if let Some(time) = remember {
+        push = push.remember(time);
+    }
     if let Some(key) = unique {
         push = push.unique(key);
     }
@@ -162,14 +165,19 @@ fn draw_options(channel: &Channel, content: Content) -> PushOptions {
     // All queues use the same few ids and keys. Every other id names one job, so that the model can follow it.
     let is_shared = plan.uses(Feature::JobIds, 0.2);
     let own = PushOptions::SHARED_IDS + u128::from(content.id.0);
+
+    // By default, a job that is done keeps its id for the rest of the run, and that takes memory.
+    let default_share = if is_shared { 0.1 } else { 0.5 };
+    let has_default_memory = !plan.has_overload && chance(default_share);
+
     PushOptions {
         id: JobId(if is_shared {
-            fastrand::u128(..PushOptions::SHARED_IDS)
+            fastrand::u128(1..PushOptions::SHARED_IDS)
         } else {
             own
         }),
         unique: plan.uses(Feature::UniqueJobs, 0.15).then(|| pick(&["x", "y", "z"])),
         delay: time(plan.uses(Feature::Delays, 0.3)),
-        remember: time(is_shared && chance(0.4)),
+        remember: (!has_default_memory).then(|| time(is_shared && chance(0.4))),
     }
 }
