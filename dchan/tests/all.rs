@@ -6,6 +6,7 @@
 
 mod api;
 mod cli;
+mod defaults;
 mod http;
 #[cfg(unix)]
 mod outbox;
