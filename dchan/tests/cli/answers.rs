@@ -29,7 +29,7 @@ fn jobs_that_are_answered_stay_as_they_were_and_the_worker_ends() {
     assert!(said.contains("--keep-running") && !said.contains("secret"), "{said}");
     until("all are back, with no attempt used", || {
         let jobs = json(&cluster, "jobs q --json");
-        each(&jobs, "state") == json!(vec!["waiting"; 6])
+        each(&jobs, "state") == json!(vec!["Waiting"; 6])
             && each(&jobs, "attempts") == json!(vec![0; 6])
     });
 }
@@ -62,6 +62,16 @@ fn output_that_only_has_an_outcome_among_its_fields_is_no_answer() {
         worker.signal("-TERM");
         worker.ends_with(0);
     }
+}
+
+#[test]
+fn a_failure_is_noticed_after_an_answer_that_says_done() {
+    let cluster = Cluster::start();
+    let mut worker = crate::cli::work::work(&cluster, &[], &["cat"]);
+    send(&cluster, &[], r#"{"id": 7, "outcome": "done"}"#).ends_with(0);
+
+    let _sender = send(&cluster, &[], r#"{"id": 8, "outcome": "fail"}"#);
+    worker.ends_with(2);
 }
 
 #[test]

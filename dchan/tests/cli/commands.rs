@@ -255,7 +255,7 @@ fn an_answer_does_not_wait_for_what_the_command_leaves_in_the_background() {
     let cluster = Cluster::start();
     let script = "sleep 300 & echo $! > left; echo started";
     let _server = serve_script(&cluster, &[], script);
-    call(&cluster, &["--within", "100s"], b"").answers(b"started\n");
+    call(&cluster, &["--within", "100s"], b"x").answers(b"started\n");
     let left = fs::read_to_string(cluster.path("left")).unwrap();
     // It still runs.
     kill_process(parse_pid(&left), Signal::TERM).unwrap();

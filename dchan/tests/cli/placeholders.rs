@@ -10,7 +10,7 @@ use crate::cli::{
 /// Waits until the queue has only so many failed jobs left, and returns their reasons.
 fn reasons_of_failed(cluster: &Cluster, count: usize) -> Vec<String> {
     until("each job is done or has failed", || {
-        each(&json(cluster, "jobs q --json"), "state") == serde_json::json!(vec!["failed"; count])
+        each(&json(cluster, "jobs q --json"), "state") == serde_json::json!(vec!["Failed"; count])
     });
     serde_json::from_value(each(&json(cluster, "jobs q --json"), "reason")).unwrap()
 }
@@ -39,7 +39,7 @@ fn a_job_begins_with_a_dash_only_after_the_end_of_the_options() {
     ok(&cluster, "push q", "--help\n");
     let mut worker = work(&cluster, &["q", "--", "basename", "{}"], Stdio::null());
     let reasons = reasons_of_failed(&cluster, 1);
-    assert!(reasons[0].contains("Put `--` before `{}`"), "{reasons:?}");
+    assert!(reasons[0].contains("`-- {}`"), "{reasons:?}");
     worker.signal("-TERM");
     worker.ends_with(0);
 

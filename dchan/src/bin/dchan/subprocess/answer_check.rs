@@ -35,6 +35,18 @@ const PIPE_CAPACITY: usize = 1 << 20;
 /// The fields that an answer can have besides its id.
 const ANSWER_FIELDS: [&str; 4] = ["outcome", "reason", "seconds", "answer"];
 
+/// How much a command's output looks like an answer. The strongest finding of all its lines counts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Finding {
+    Nothing,
+    /// It says `done`, which its exit status says too.
+    Success,
+    /// It says `fail`, `refuse` or `snooze`.
+    Failure,
+    /// Its id is `null`, so the command has looked for the id in the bare job.
+    NullId,
+}
+
 /// Whether the stdout of commands is still checked.
 #[derive(Debug)]
 pub(super) struct AnswerCheck {
@@ -62,7 +74,7 @@ impl AnswerCheck {
 /// Copies a command's stdout to that of this process, and looks for answers in it.
 #[derive(Debug)]
 pub(super) struct CheckedStdout {
-    has_answer: oneshot::Receiver<io::Result<bool>>,
+    finding: oneshot::Receiver<io::Result<Finding>>,
     /// Dropping this tells the copying task that the command has ended.
     running: DropGuard,
 }
@@ -81,16 +93,16 @@ impl CheckedStdout {
         let output = pipe::Receiver::from_owned_fd_unchecked(ours)?;
 
         let ended = CancellationToken::new();
-        let (verdict, has_answer) = oneshot::channel();
+        let (verdict, finding) = oneshot::channel();
         tokio::spawn(forward(output, ended.clone(), verdict));
-        Ok((Self { has_answer, running: ended.drop_guard() }, theirs.into()))
+        Ok((Self { finding, running: ended.drop_guard() }, theirs.into()))
     }
 
-    /// Waits until all that the command has written is passed on, and returns whether it had an answer. To be called when
+    /// Waits until all that the command has written is passed on, and returns what was found in it. To be called when
     /// the command has ended.
-    pub(super) async fn finish(self) -> io::Result<bool> {
+    pub(super) async fn finish(self) -> io::Result<Finding> {
         drop(self.running);
-        self.has_answer.await.map_err(io::Error::other)?
+        self.finding.await.map_err(io::Error::other)?
     }
 }
 
@@ -98,22 +110,22 @@ impl CheckedStdout {
 async fn forward(
     output: pipe::Receiver,
     ended: CancellationToken,
-    verdict: oneshot::Sender<io::Result<bool>>,
+    verdict: oneshot::Sender<io::Result<Finding>>,
 ) {
-    let has_answer = copy_and_check(&output, &ended).await;
-    let has_failed = has_answer.is_err();
+    let finding = copy_and_check(&output, &ended).await;
+    let has_failed = finding.is_err();
 
     // Sending fails only if the job does not wait any more.
-    let _gone = verdict.send(has_answer);
+    let _gone = verdict.send(finding);
     if !has_failed && let Err(error) = copy_rest(&output).await {
         warn_limited("lost output", format_args!("cannot write to stdout: {error}"));
     }
 }
 
-/// Copies all that the command writes before it has `ended`, and returns whether that has an answer.
-async fn copy_and_check(output: &pipe::Receiver, ended: &CancellationToken) -> io::Result<bool> {
+/// Copies all that the command writes before it has `ended`, and returns what is found in it.
+async fn copy_and_check(output: &pipe::Receiver, ended: &CancellationToken) -> io::Result<Finding> {
     let mut splitter = LineSplitter::new(b'\n', MAX_ANSWER_LEN);
-    let mut has_answer = false;
+    let mut finding = Finding::Nothing;
     let mut is_last = false;
 
     while !is_last {
@@ -129,11 +141,11 @@ async fn copy_and_check(output: &pipe::Receiver, ended: &CancellationToken) -> i
 
         let mut lines = Vec::new();
         splitter.push(chunk.clone(), &mut lines);
-        has_answer |= lines.iter().any(is_whole_answer);
+        finding = lines.iter().map(find_in_whole).fold(finding, Finding::max);
         print(chunk).await?;
     }
 
-    Ok(has_answer || splitter.finish().as_ref().is_some_and(is_whole_answer))
+    Ok(splitter.finish().iter().map(find_in_whole).fold(finding, Finding::max))
 }
 
 /// Copies the output of processes that the command has left behind.
@@ -198,27 +210,39 @@ async fn print(chunk: Bytes) -> io::Result<()> {
     spawn_blocking(writing).await?
 }
 
-/// Whether any line of a command's whole output is an answer.
-pub(super) fn has_answer(output: &[u8]) -> bool {
-    output.split(|byte| *byte == b'\n').any(is_answer)
+/// Looks for answers in the whole output of a command.
+pub(super) fn find_in_output(output: &[u8]) -> Finding {
+    output
+        .split(|byte| *byte == b'\n')
+        .map(find_in_line)
+        .fold(Finding::Nothing, Finding::max)
 }
 
-fn is_whole_answer(line: &Line) -> bool {
-    matches!(line, Line::Whole(line) if is_answer(line))
+fn find_in_whole(line: &Line) -> Finding {
+    match line {
+        Line::Whole(line) => find_in_line(line),
+        _ => Finding::Nothing,
+    }
 }
 
-/// An answer may lack its id here, because the command has looked for that in the job itself. But an object with other
-/// fields and no id is the command's own output.
-fn is_answer(line: &[u8]) -> bool {
+fn find_in_line(line: &[u8]) -> Finding {
     if memchr::memmem::find(line, b"\"outcome\"").is_none() {
-        return false;
+        return Finding::Nothing;
     }
     let Ok(fields) = serde_json::from_slice::<Map<String, Value>>(line) else {
-        return false;
+        return Finding::Nothing;
     };
 
-    let outcome = fields.get("outcome").and_then(Value::as_str);
-    let has_only_known_fields = fields.keys().all(|field| ANSWER_FIELDS.contains(&field.as_str()));
-    matches!(outcome, Some("done" | "fail" | "refuse" | "snooze"))
-        && (fields.contains_key("id") || has_only_known_fields)
+    // An answer may lack its id here. But an object with other fields and no id is the command's own output.
+    let id = fields.get("id");
+    if id.is_none() && fields.keys().any(|field| !ANSWER_FIELDS.contains(&field.as_str())) {
+        return Finding::Nothing;
+    }
+
+    match fields.get("outcome").and_then(Value::as_str) {
+        Some("done" | "fail" | "refuse" | "snooze") if id == Some(&Value::Null) => Finding::NullId,
+        Some("fail" | "refuse" | "snooze") => Finding::Failure,
+        Some("done") => Finding::Success,
+        _ => Finding::Nothing,
+    }
 }

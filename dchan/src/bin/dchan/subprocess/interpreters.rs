@@ -6,6 +6,9 @@ use super::placeholder::contains_job;
 
 const READ_STDIN: &str = "Let the script read it from stdin";
 
+/// After these, a word is no program with arguments, as in `rsync -e ssh` and `docker run --name node`.
+const OPTIONS_WITH_A_NAME: [&str; 3] = ["-e", "--name", "--rsh"];
+
 const INTERPRETERS: [Interpreter; 11] = [
     Interpreter {
         names: &["python", "pypy"],
@@ -115,6 +118,10 @@ enum Operands {
 /// Returns the interpreter that would run jobs as a part of its code, with its name. It may come after programs such as `env`.
 pub(super) fn find_interpreter(words: &[OsString]) -> Option<(&'static str, &'static Interpreter)> {
     words.iter().enumerate().find_map(|(at, word)| {
+        if at > 0 && OPTIONS_WITH_A_NAME.iter().any(|option| words[at - 1] == *option) {
+            return None;
+        }
+
         let file = Path::new(word).file_name()?.to_str()?;
         let file = file.trim_end_matches(|last: char| last.is_ascii_digit() || last == '.');
 
@@ -244,6 +251,7 @@ mod tests {
             "sqlite3 {} vacuum",
             "ssh -i key {} uptime",
             "cp {} node",
+            "rsync -e ssh -a host:/a {}",
         ] {
             assert_eq!(found(command), None, "{command}");
         }

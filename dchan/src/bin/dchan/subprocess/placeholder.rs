@@ -55,8 +55,8 @@ impl Placeholders {
         }
         if self.may_be_option && job.starts_with(b"-") {
             return Err(
-                "it begins with `-`, so the command would take it for an option. Put `--` \
-                        before `{}`, or write `./{}` for a file",
+                "it begins with `-`, so the command could take it for an option. Write `./{}` for a file, \
+                 `-- {}` if the command ends its options there, or `sh -c '…' -- {}` for a script",
             );
         }
         if self.is_in_directory && !is_below_directory(job) {

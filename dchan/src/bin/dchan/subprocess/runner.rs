@@ -23,7 +23,7 @@ use tokio::{
 };
 
 use super::{
-    answer_check::{AnswerCheck, CheckedStdout, has_answer},
+    answer_check::{AnswerCheck, CheckedStdout, Finding, find_in_output},
     command::JobCommand,
     output::{CapturedStdout, ForwardedStderr},
     process_group::ProcessGroup,
@@ -152,23 +152,28 @@ impl JobRunner {
     async fn finish_check(&self, checked: CheckedStdout, job: &[u8], outcome: Outcome) -> Outcome {
         let is_done = matches!(outcome, Outcome::Done(_));
         let limit = if is_done { self.time_limit } else { Some(STDOUT_TIMEOUT) };
-        let has_answer = tokio::select! {
+        let finding = tokio::select! {
             biased;
-            has_answer = checked.finish() => has_answer,
+            finding = checked.finish() => finding,
             _ = wait_for_limit(limit) => Err(io::ErrorKind::TimedOut.into()),
         };
-
-        match has_answer {
-            Ok(true) => return Outcome::NeedsKeepRunning,
-            Ok(false) if is_done => self.answer_check.note_success(job),
-            Err(error) if is_done => {
-                let name = self.command.name();
-                return Outcome::Failed(format!("the output of {name} cannot be written: {error}"));
-            }
-            Ok(false) | Err(_) => {}
+        if !is_done {
+            return outcome;
         }
 
-        outcome
+        match finding {
+            Ok(Finding::Nothing) => {
+                self.answer_check.note_success(job);
+                outcome
+            }
+            // The check goes on, because the answer for a later job may be a failure.
+            Ok(Finding::Success) => outcome,
+            Ok(Finding::Failure | Finding::NullId) => Outcome::NeedsKeepRunning,
+            Err(error) => Outcome::Failed(format!(
+                "the output of {} cannot be written: {error}",
+                self.command.name()
+            )),
+        }
     }
 
     /// The failure of `dchan work` or `dchan serve` after [`Outcome::NeedsKeepRunning`].
@@ -205,7 +210,8 @@ impl JobRunner {
         let outcome = self.supervise_with_stderr(started, job, stdout, usize::MAX, cancelled).await;
 
         if is_checked && let Outcome::Done(output) = &outcome {
-            if has_answer(output) {
+            // The caller reads the reply, so a failure in it may be the service's own way to report one.
+            if find_in_output(output) == Finding::NullId {
                 return Outcome::NeedsKeepRunning;
             }
             self.answer_check.note_success(job);
