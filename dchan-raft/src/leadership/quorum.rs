@@ -8,6 +8,9 @@ use crate::{state::Shared, storage::Raft, types::Metrics};
 
 /// Whether a majority of the voters has acknowledged this leader within twice the longest election timeout. If not, the
 /// leader was elected a moment ago, or may have been replaced without knowing it.
+///
+/// This is no lease: a leader may be replaced within that time, or while its machine is suspended. No change of the view
+/// relies on it, because each needs a commit.
 pub(crate) fn has_quorum(shared: &Shared, raft: &Raft) -> bool {
     let limit = shared.config.times.election_max * 2;
     time_since_quorum_ack(&raft.metrics().borrow_watched()).is_some_and(|time| time <= limit)
