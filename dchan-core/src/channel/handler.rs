@@ -86,7 +86,7 @@ async fn run_attempt<T, Fut, E>(
         let why = tokio::select! {
             biased;
             () = cancelled => Unfinished::Failed(FailureKind::Error, "it was cancelled".into()),
-            () = worker.node.closing().cancelled() => Unfinished::NodeStopped,
+            () = worker.node.jobs_given_up().cancelled() => Unfinished::NodeStopped,
         };
 
         // What a handler does after it has settled its job is not part of the job, and so is not interrupted.

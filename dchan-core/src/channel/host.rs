@@ -20,6 +20,9 @@ pub(crate) trait HostNode: Send + Sync {
     /// Returns a token that is cancelled when the node stops accepting messages.
     fn closing(&self) -> &CancellationToken;
 
+    /// Returns a token that is cancelled when the node no longer waits for running jobs.
+    fn jobs_given_up(&self) -> &CancellationToken;
+
     /// Decrements the router's count of senders. After the last sender, the node delivers the remaining messages and
     /// drops the router.
     fn release_router(&self, router: &Arc<Router>);

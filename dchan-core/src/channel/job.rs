@@ -748,7 +748,7 @@ impl<T: Send + 'static> Drop for Job<T> {
 
         let why = if thread::panicking() {
             NackReason::Failed("its worker panicked".into())
-        } else if self.worker().node.closing().is_cancelled() {
+        } else if self.worker().node.jobs_given_up().is_cancelled() {
             // The shutdown has stopped waiting for this job, and the application's task ends with the node.
             NackReason::WorkerStopped
         } else {

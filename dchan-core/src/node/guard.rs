@@ -121,6 +121,10 @@ impl HostNode for NodeGuard {
         &self.inner.closing
     }
 
+    fn jobs_given_up(&self) -> &CancellationToken {
+        &self.inner.jobs_given_up
+    }
+
     fn release_router(&self, router: &Arc<Router>) {
         self.inner.release_router(router);
     }

@@ -202,6 +202,8 @@ pub(crate) struct Inner {
     are_workers_stopped: AtomicBool,
     /// Tells running jobs that their workers stop. It is cancelled once those are all closed, or with `closing`.
     workers_stopping: CancellationToken,
+    /// Ends the handlers of jobs. It is cancelled when a shutdown no longer waits for them, or with `closing`.
+    jobs_given_up: CancellationToken,
     /// Whether a shutdown has begun. Workers finish their jobs first, and only then is `closing` cancelled.
     is_stopping: AtomicBool,
     /// Cancelled when the node stops opening channels and accepting messages.
@@ -416,6 +418,7 @@ impl Inner {
             subjects: OpenNames::default(),
             are_workers_stopped: AtomicBool::new(false),
             workers_stopping: closing.child_token(),
+            jobs_given_up: closing.child_token(),
             is_stopping: AtomicBool::new(false),
             closing,
         })

@@ -173,6 +173,7 @@ impl Node {
 
         // 1. Workers and servers finish what they have begun. The final calls need channels, which are still open.
         let _late = timeout_at(deadlines.finish_work, join(inner.finish_work(), other_work)).await;
+        inner.give_up_jobs();
         let final_calls = join_all(final_calls.into_iter().map(|calls| calls.run(time)));
         let _late = timeout_at(deadlines.settle, final_calls).await;
 

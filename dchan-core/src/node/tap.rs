@@ -75,6 +75,10 @@ impl HostNode for TapHost {
         self.0.closing()
     }
 
+    fn jobs_given_up(&self) -> &CancellationToken {
+        self.0.jobs_given_up()
+    }
+
     fn release_router(&self, router: &Arc<Router>) {
         // The closed routers that `open_passed` creates for private channels are not in the node's table.
         if !router.namespace.is_unlisted() {

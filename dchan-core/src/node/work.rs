@@ -347,6 +347,15 @@ impl Inner {
         let _unconfirmed = timeout(self.shared.config.times.silence, confirmed).await;
     }
 
+    /// Ends the handlers that outlast a shutdown. The jobs of queues get their outcomes now, so that the final calls can
+    /// report them. A leader that learned only of the end of this process would take their workers for lost.
+    pub(super) fn give_up_jobs(&self) {
+        self.jobs_given_up.cancel();
+        for inbox in self.worker_inboxes() {
+            inbox.with(|core| core.give_up_fenced_jobs());
+        }
+    }
+
     /// Returns the inboxes of all workers. A server is a worker too, whose jobs are requests.
     fn worker_inboxes(&self) -> Vec<Arc<Inbox>> {
         let mut inboxes = self.inboxes();

@@ -44,6 +44,7 @@ use super::{
 };
 use crate::{
     NodeId, ReceiverId,
+    base::retry::Failure,
     id::JobOrigin,
     inbox::{AckUrgency, AnnouncedType, Body, Core, Inbox, LocalSender},
     lane::{AccountId, Content, Copied, Encoding, Ledger, Message, Meta, Outcome, Returned},
@@ -505,8 +506,9 @@ impl LocalLane {
         }
     }
 
-    /// Records the final outcome of a job, which no other worker gets, and settles its receipt.
-    fn finish_job(&self, number: u64, outcome: Outcome) {
+    /// Records the final outcome of a job, which no other worker gets, and settles its receipt. A queue also learns the
+    /// `failure`.
+    fn finish_job(&self, number: u64, outcome: Outcome, failure: Option<Failure>) {
         let mut tally = self.tally();
         let Some(job) = tally.remove_job(number) else {
             return;
@@ -520,8 +522,10 @@ impl LocalLane {
         }
         drop(tally);
 
-        if let Some(receipt) = job.receipt {
-            receipt.settle(outcome);
+        match (job.receipt, failure) {
+            (Some(receipt), Some(failure)) => receipt.fail(failure),
+            (Some(receipt), None) => receipt.settle(outcome),
+            (None, _) => {}
         }
     }
 

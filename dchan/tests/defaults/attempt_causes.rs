@@ -8,6 +8,10 @@ use dchan_test_support::Wait;
 const HOUR: Duration = Duration::from_hours(1);
 const WAIT: Wait = Wait::at_most(Duration::from_secs(60));
 
+/// Numbers of founders, each with the nodes that get a job in turn: the only founder, a node without a disk, and each of
+/// three founders.
+const PLACES: [(usize, [usize; 3]); 3] = [(1, [0, 0, 0]), (1, [1, 1, 1]), (3, [0, 1, 2])];
+
 async fn next(worker: &mut Worker<u32>) -> Job<u32> {
     WAIT.soon("a job", worker.recv()).await.unwrap().unwrap()
 }
@@ -35,13 +39,33 @@ async fn shut_down_during(cluster: &Cluster, at: usize, queue: &ReplicatedQueue<
 
 #[tokio::test(start_paused = true)]
 async fn a_job_that_outlasts_shutdowns_keeps_its_attempt() {
-    // The job runs on the only founder, on a node without a disk, and on each of three founders.
-    for (founders, stopped) in [(1, [0, 0, 0]), (1, [1, 1, 1]), (3, [0, 1, 2])] {
+    for (founders, stopped) in PLACES {
         let cluster = Cluster::start(4).founders(founders).await;
         let queue = cluster.node(3).jobs("q").attempts(2).await.unwrap();
         let id = queue.push(0).await.unwrap().id();
         for at in stopped {
             shut_down_during(&cluster, at, &queue, id).await;
+        }
+
+        let mut worker = cluster.node(3).worker("q").await.unwrap();
+        assert_eq!(next(&mut worker).await.attempt(), 1, "{stopped:?} of {founders} founders");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_job_that_a_loop_holds_through_shutdowns_keeps_its_attempt() {
+    for (founders, stopped) in PLACES {
+        let cluster = Cluster::start(4).founders(founders).await;
+        let queue = cluster.node(3).jobs("q").attempts(2).await.unwrap();
+        queue.push(0).await.unwrap();
+        for at in stopped {
+            let mut worker = cluster.node(at).worker("q").await.unwrap();
+            let job = next(&mut worker).await;
+            cluster.node(at).shutdown().await.unwrap();
+
+            assert!(!job.done().await, "the job has been given up");
+            drop(worker);
+            cluster.restart(at).await;
         }
 
         let mut worker = cluster.node(3).worker("q").await.unwrap();

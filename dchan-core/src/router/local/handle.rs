@@ -99,12 +99,13 @@ impl LocalSender for Handle {
         };
 
         match (nack, value) {
-            (None, _) => lane.finish_job(number, Outcome::Taken),
+            (None, _) => lane.finish_job(number, Outcome::Taken, None),
             (Some(NackReason::Undecodable), None) => {
-                lane.finish_job(number, Outcome::Undecodable);
+                lane.finish_job(number, Outcome::Undecodable, None);
             }
-            // Without its value, the job cannot go to another worker. That is so once the handler of a call has begun.
-            (Some(_), None) => lane.finish_job(number, Outcome::Failed),
+            // Without its value, the job cannot go to another worker. That is so once the handler of a call has begun,
+            // and for a job of a queue that a shutdown has given up.
+            (Some(why), None) => lane.finish_job(number, Outcome::Failed, why.into_failure()),
             (Some(why), Some(value)) => {
                 if let Some(router) = lane.router.upgrade() {
                     router.take_back_local(&lane, || lane.take_back_job(number, why, value));

@@ -13,7 +13,7 @@ use tokio::sync::watch;
 use super::{Core, InboxJobId, JobBody, Work};
 use crate::{
     base::environment::{Step, observe},
-    inbox::{Batch, Body, Fence, FencedJob, Source, fence::CancelledJobs},
+    inbox::{Batch, Body, Fence, FencedJob, Source, State, fence::CancelledJobs},
     lane::{LoanMark, Meta},
     wire::{Flags, NackReason},
 };
@@ -60,6 +60,23 @@ impl Core {
             }
         }
         jobs
+    }
+
+    /// Settles the fenced jobs that are being processed, because their node stops. If there are any, this also stops the
+    /// inbox, so that the application cannot settle them a second time.
+    pub(crate) fn give_up_fenced_jobs(&mut self) {
+        let mut jobs = Vec::new();
+        for (&account, lane) in self.lanes.iter() {
+            jobs.extend(lane.work.begun.keys().map(|&number| InboxJobId { account, number }));
+        }
+        if jobs.is_empty() {
+            return;
+        }
+
+        for job in jobs {
+            self.settle_job(job, Flags::default(), Some(NackReason::WorkerStopped), None);
+        }
+        self.hand_back(None, State::Stopped);
     }
 
     /// Follows the fenced jobs of this process that are cancelled. `None` unless this is the inbox of a worker.
