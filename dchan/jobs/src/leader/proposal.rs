@@ -121,8 +121,6 @@ struct Builder<'a> {
     quotas: BTreeMap<QueueNumber, Quota>,
     /// The groups with a limit that get a job in this entry.
     entered: BTreeSet<(QueueNumber, GroupKey)>,
-    /// The cancelled jobs whose keys a push in this entry takes.
-    freed_keys: BTreeSet<JobNumber>,
     keys: KeysInEntry,
     /// The queues that this entry may have deleted so far.
     deleted: BTreeSet<QueueNumber>,
@@ -153,7 +151,6 @@ impl Proposal {
             loans: Vec::new(),
             quotas: BTreeMap::new(),
             entered: BTreeSet::new(),
-            freed_keys: BTreeSet::new(),
             keys: KeysInEntry::default(),
             deleted: BTreeSet::new(),
             scanned: 0,
@@ -461,6 +458,7 @@ impl Builder<'_> {
         self.is_in_run = false;
         if let [command @ Command { action: Action::ChangeSelected(page), .. }] = &commands[..] {
             self.admission.on_command(command);
+            self.keys.on_command(&command.action);
             return self.change_selected(page);
         }
         if let [command @ Command { action: Action::DeleteWithJobs { has_begun }, .. }] =
@@ -517,6 +515,7 @@ impl Builder<'_> {
 
             self.fan_out.on_command(&command.action);
             self.admission.on_command(&command);
+            self.keys.on_command(&command.action);
             steps.push(self.resolve(command));
         }
 
@@ -669,13 +668,6 @@ impl Builder<'_> {
                 .into_step(name, Placement { payload: NO_PAYLOAD, lend: false, held: None });
         }
 
-        // A cancelled job is gone for users, so its key must not turn the push into a duplicate.
-        if let Some(queue) = queue
-            && let Some(key) = push.job.key_to_hold()
-        {
-            push.options.replaces |= self.claim_cancelled_key(queue, key);
-        }
-
         self.keys.on_accepted(&name, &push, || !self.admission.has_id(queue, &push.job));
 
         let lend = match queue {
@@ -768,22 +760,6 @@ impl Builder<'_> {
     fn refuse(&mut self, queue: &Namespace) -> Step {
         self.admission.note_refusal(queue);
         Step::Answer(Outcome::Full)
-    }
-
-    /// Claims a key that a cancelled job keeps until its worker has stopped it. Returns `false` if no such job has the key, or
-    /// if an earlier push in this entry has claimed it.
-    fn claim_cancelled_key(&mut self, queue: QueueNumber, key: &str) -> bool {
-        let jobs = self.state.jobs();
-        if jobs.cancelled().is_empty() {
-            return false;
-        }
-
-        match jobs.by_key(queue, key) {
-            Some((holder, _)) if jobs.options(holder).is_cancelled => {
-                self.freed_keys.insert(holder)
-            }
-            _ => false,
-        }
     }
 
     /// Notes that a group gets a job in this entry. Returns whether that job can surely be lent at once, without

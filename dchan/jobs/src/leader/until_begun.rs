@@ -9,9 +9,12 @@ use dchan_core::{JobId, Namespace};
 
 use super::agenda::Agenda;
 use crate::{
+    QueueChange,
+    entry::JobNumber,
+    info::selection::Change,
     protocol::{Action, Command},
     push::Push,
-    state::{Options, State},
+    state::{Job, Options, State},
 };
 
 /// What the entry that is being built does to unique keys.
@@ -20,6 +23,8 @@ pub(super) struct KeysInEntry {
     holders: BTreeMap<(Namespace, Box<str>), NewHolder>,
     /// The ids of the accepted pushes. A later push with one of them adds nothing.
     ids: Vec<JobId>,
+    /// A failed job, which has begun before, may have taken its key back.
+    has_retries: bool,
 }
 
 /// A job that takes a key in this entry, unless applying its push refuses it.
@@ -46,7 +51,10 @@ impl KeysInEntry {
                 options.replaces = match self.holders.get(&key) {
                     Some(NewHolder::Unbegun(holder)) => return Some(*holder),
                     Some(NewHolder::Doubtful) => true,
-                    None => may_not_begin_again(agenda, state, &key.0, &key.1),
+                    None => match holder_of(state, &key.0, &key.1) {
+                        Some((number, job)) => may_not_begin_again(agenda, state, number, job),
+                        None => self.has_retries,
+                    },
                 };
             }
             Action::Push { .. } | Action::Publish { .. } | Action::BeginRun => {}
@@ -58,6 +66,16 @@ impl KeysInEntry {
             }
         }
         None
+    }
+
+    /// Notes a command that the entry takes.
+    pub(super) fn on_command(&mut self, action: &Action) {
+        self.has_retries |= match action {
+            Action::Change(QueueChange::Retry(_) | QueueChange::RetryReason(..), _)
+            | Action::RetryGroup(..) => true,
+            Action::ChangeSelected(page) => page.change == Change::Retry,
+            _ => false,
+        };
     }
 
     /// Notes a push that the entry takes with its content. `has_free_id` is by the state before the entry.
@@ -94,13 +112,13 @@ impl KeysInEntry {
     }
 }
 
-/// Returns whether a job has this key, and may have begun or can expire.
-fn may_not_begin_again(agenda: &Agenda, state: &State, queue: &Namespace, key: &str) -> bool {
+fn holder_of<'a>(state: &'a State, queue: &Namespace, key: &str) -> Option<(JobNumber, &'a Job)> {
+    state.jobs().by_key(state.number_of(queue)?, key)
+}
+
+/// Returns whether a job may have begun, or can expire.
+fn may_not_begin_again(agenda: &Agenda, state: &State, number: JobNumber, job: &Job) -> bool {
     let jobs = state.jobs();
-    let Some((number, job)) = state.number_of(queue).and_then(|queue| jobs.by_key(queue, key))
-    else {
-        return false;
-    };
 
     // Even a job that waits again can be at a worker that was considered lost, and that may still complete it.
     let is_unbegun = job.loans() == 0

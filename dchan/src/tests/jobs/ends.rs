@@ -138,6 +138,23 @@ async fn a_push_in_the_entry_of_a_cancellation_is_a_new_job() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_push_does_not_replace_a_retried_job_that_has_taken_the_key_of_a_cancelled_one() {
+    let (cluster, queue) = start().await;
+    let mut worker = worker(&cluster.node(WORKER), 1).await;
+    let failed = queue.push(0).unique("k").await.unwrap().id();
+    next(&mut worker).await.refuse("no");
+    reaches(&queue, failed, JobStatus::Failed).await;
+
+    let cancelled = queue.push(1).unique("k").await.unwrap().id();
+    let _stopping = next(&mut worker).await;
+    queue.cancel(cancelled).await.unwrap();
+
+    let (retried, pushed) = tokio::join!(biased; queue.retry(failed), queue.push(2).unique("k"));
+    assert_eq!((retried, pushed.unwrap().id()), (Ok(true), failed));
+    assert_eq!(queue.state(failed).await, Ok(JobStatus::Waiting));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_deletion_waits_for_a_cancelled_job() {
     let (cluster, queue) = start().await;
     let node = cluster.node(WORKER);

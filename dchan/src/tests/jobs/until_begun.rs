@@ -114,6 +114,19 @@ async fn a_job_that_has_begun_or_can_expire_is_replaced() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_failed_job_that_is_retried_in_the_same_entry_makes_no_push_known() {
+    let (cluster, queue) = start().await;
+    let mut worker = worker(&cluster.node(WORKER), 1).await;
+    let failed = refresh(&queue, 0).await.unwrap().id();
+    next(&mut worker).await.refuse("no");
+    reaches(&queue, failed, JobStatus::Failed).await;
+
+    let (retried, added) = tokio::join!(biased; queue.retry(failed), is_added(refresh(&queue, 1)));
+    assert_eq!((retried, added), (Ok(true), true));
+    assert_eq!(*next(&mut worker).await, 1);
+}
+
+#[tokio::test(start_paused = true)]
 async fn no_push_is_known_by_a_running_job_when_the_one_before_it_is_refused() {
     let (cluster, queue) = start().await;
     cluster.node(CLIENT).jobs::<u32>("q").at_most(2).await.unwrap();

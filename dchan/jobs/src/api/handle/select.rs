@@ -90,7 +90,7 @@ impl JobSelection {
 
     /// Selects only the jobs that have failed for good at least this long ago.
     ///
-    /// Imports and restores keep that time, unless the export or the backup was made by dchan 0.8 or earlier.
+    /// Restores and imports keep that time. Only a job that has failed under dchan 0.8 or earlier counts from its import.
     pub fn failed_for(self, time: Duration) -> Self {
         self.and(Condition::FailedFor(time))
     }
