@@ -245,7 +245,7 @@ async fn a_damaged_queue_is_refused_and_untouched() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn both_jobs_of_a_clash_stay_and_equal_or_remembered_ones_become_one() {
+async fn both_jobs_of_a_clash_stay_also_with_a_remembered_id_and_equal_ones_become_one() {
     let root = tempfile::tempdir().unwrap();
     let cluster = start(root.path()).await;
     let queue = open(&cluster).await;
@@ -260,7 +260,7 @@ async fn both_jobs_of_a_clash_stay_and_equal_or_remembered_ones_become_one() {
         writer.push(1, "equal");
         writer.push(2, &format!("{name} id"));
         writer.push_with_key(keyed_id, &format!("{name} key"), Some("key"));
-        writer.push(9, "done");
+        writer.push(9, &format!("{name} 9"));
         let dir = writer.close();
         cluster.restart(at).await;
         until_moved(&dir).await;
@@ -271,10 +271,14 @@ async fn both_jobs_of_a_clash_stay_and_equal_or_remembered_ones_become_one() {
     for job in &jobs {
         texts.push(queue.read(job.id).await.unwrap().unwrap());
     }
-    assert_eq!(texts, ["equal", "first id", "first key", "second id", "second key"]);
+    assert_eq!(
+        texts,
+        ["equal", "first id", "first key", "first 9", "second id", "second key", "second 9"]
+    );
     assert_eq!(jobs[1].id, JobId(2));
     assert_eq!(jobs[2].unique.as_deref(), Some("key"));
-    assert_eq!(jobs[4].unique, None);
+    assert_ne!(jobs[3].id, JobId(9));
+    assert_eq!(jobs[5].unique, None);
 }
 
 #[tokio::test(start_paused = true)]
