@@ -17,14 +17,14 @@ use crate::{
 pub struct Receipt {
     cell: Arc<ReceiptCell>,
     losses: Arc<Losses>,
-    /// The number of the first flush that waits for the message.
-    next_flush: u64,
+    /// How many flushes had failed when the message was accepted. A later one may have reported its loss.
+    failed_flushes: u64,
 }
 
 impl Receipt {
     /// Creates the receipt for a message that was just accepted, and whose outcome will be stored in `cell`.
     pub(crate) fn new(cell: Arc<ReceiptCell>, losses: &Arc<Losses>) -> Self {
-        Self { cell, losses: losses.clone(), next_flush: losses.next_flush() }
+        Self { cell, losses: losses.clone(), failed_flushes: losses.failed_flushes() }
     }
 
     /// Waits until the message is acknowledged: the receiving application has taken it or, if the receiver is a worker,
@@ -69,7 +69,7 @@ impl Receipt {
 
     /// Returns the outcome for the application, which knows of it from now on.
     fn report(&self, outcome: Outcome) -> Result<(), ReceiptError> {
-        self.losses.on_receipt(&self.cell, outcome, self.next_flush);
+        self.losses.on_receipt(&self.cell, outcome, self.failed_flushes);
         to_result(outcome)
     }
 }

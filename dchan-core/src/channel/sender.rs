@@ -257,12 +257,11 @@ impl<T> Sender<T> {
     /// This method is cancel safe.
     pub async fn flush(&self) -> Result<(), FlushError> {
         let router = self.router();
-        let number = router.losses.begin_flush();
         router.flush().await;
         let ledger = router.update_losses();
 
         // Neither a shutdown nor clones that are created from here on must report these failures again.
-        router.losses.on_flushed(number, self.guard.lost_before, router.lost_in(&ledger));
+        router.losses.on_flushed(self.guard.lost_before, router.lost_in(&ledger));
         self.guard.failures.take_new(&ledger);
 
         match self.failures.take_new(&ledger) {
@@ -366,7 +365,24 @@ impl<T: Serialize + Send + 'static> Sender<T> {
     ///
     /// If the future is dropped before it completes, the message is dropped and not sent.
     pub async fn send_tracked(&self, value: T) -> Result<Receipt, SendError<T>> {
-        let cell = Arc::new(ReceiptCell::default());
+        self.accept_tracked(value, Arc::default()).await
+    }
+
+    /// Like [`send_tracked`](Self::send_tracked), but a message that no present receiver can decode does not wait for a
+    /// new one. For the HTTP API, whose client still has the message, and waits for the outcome.
+    #[doc(hidden)]
+    pub async fn send_tracked_to_present(sender: &Self, value: T) -> Result<Receipt, SendError<T>> {
+        sender
+            .accept_tracked(value, Arc::new(ReceiptCell::for_present_receivers()))
+            .await
+    }
+
+    /// Sends a message whose outcome is stored in `cell`.
+    async fn accept_tracked(
+        &self,
+        value: T,
+        cell: Arc<ReceiptCell>,
+    ) -> Result<Receipt, SendError<T>> {
         let attach = |meta: &mut Option<Meta>| {
             *meta = Some(Meta::with_receipt(cell.clone()));
             Ok(())

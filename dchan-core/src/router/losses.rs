@@ -20,10 +20,8 @@ pub(crate) struct Losses {
     router: Weak<Router>,
     unknown: Mutex<Tally>,
     dropped: Mutex<Tally>,
-    /// The number of flushes that have begun.
-    flushes_begun: AtomicU64,
-    /// The highest number, counted from 1, of a flush that has returned.
-    last_flush: AtomicU64,
+    /// The number of flushes that have reported a loss for the first time.
+    failed_flushes: AtomicU64,
 }
 
 /// The losses of one kind.
@@ -72,34 +70,30 @@ impl Losses {
         Arc::new(Self { router, ..Self::default() })
     }
 
-    /// Returns the number of a flush that begins now.
-    pub(crate) fn begin_flush(&self) -> u64 {
-        self.flushes_begun.fetch_add(1, Relaxed) + 1
+    /// Records that a flush has reported the losses between two counts.
+    pub(crate) fn on_flushed(&self, from: Lost, to: Lost) {
+        let had_unknown = self.unknown.lock().remove(from.unknown, to.unknown);
+        let had_dropped = self.dropped.lock().remove(from.dropped, to.dropped);
+        if had_unknown || had_dropped {
+            self.failed_flushes.fetch_add(1, Relaxed);
+        }
     }
 
-    /// Records that the flush `number` has reported the losses between two counts.
-    pub(crate) fn on_flushed(&self, number: u64, from: Lost, to: Lost) {
-        self.unknown.lock().remove(from.unknown, to.unknown);
-        self.dropped.lock().remove(from.dropped, to.dropped);
-        self.last_flush.fetch_max(number, Relaxed);
+    pub(crate) fn failed_flushes(&self) -> u64 {
+        self.failed_flushes.load(Relaxed)
     }
 
-    /// The number of the next flush, which waits for all messages that are accepted by now.
-    pub(crate) fn next_flush(&self) -> u64 {
-        self.flushes_begun.load(Relaxed) + 1
-    }
-
-    /// Records that a receipt has shown the outcome of its message. `next_flush` is from when the message was accepted.
-    pub(crate) fn on_receipt(&self, receipt: &ReceiptCell, outcome: Outcome, next_flush: u64) {
+    /// Records that a receipt has shown the outcome of its message. `failed_flushes` is from when that was accepted.
+    pub(crate) fn on_receipt(&self, receipt: &ReceiptCell, outcome: Outcome, failed_flushes: u64) {
         let tally = match outcome {
             Outcome::Taken => return,
             Outcome::Unknown => &self.unknown,
             Outcome::Undecodable | Outcome::NoReceiver | Outcome::Failed => &self.dropped,
         };
 
-        // A loss that was taken off twice would hide another one.
-        let is_flushed = self.last_flush.load(Relaxed) >= next_flush;
-        if receipt.mark_reported() && !is_flushed {
+        // A loss that is taken off twice hides another one. So in doubt, it is left for the shutdown to report again.
+        let may_be_flushed = self.failed_flushes() > failed_flushes;
+        if receipt.mark_reported() && !may_be_flushed {
             self.report_one(tally);
         }
     }
@@ -160,10 +154,13 @@ impl Tally {
         }
     }
 
-    fn remove(&mut self, from: u64, to: u64) {
-        if from < to {
+    /// Takes off the losses between two counts. Returns whether any of them was unreported.
+    fn remove(&mut self, from: u64, to: u64) -> bool {
+        let has_any = from < to && self.unreported.overlaps(&(from..to));
+        if has_any {
             self.unreported.remove(from..to);
         }
+        has_any
     }
 
     /// The number of unreported losses. Receipts may have reported some since the last update.
@@ -200,11 +197,11 @@ mod tests {
         assert_eq!(update(&losses, 15), 15);
 
         for _clone in 0..2 {
-            losses.on_flushed(losses.begin_flush(), dropped(10), dropped(15));
+            losses.on_flushed(dropped(10), dropped(15));
             assert_eq!(update(&losses, 15), 10);
         }
 
-        losses.on_flushed(losses.begin_flush(), dropped(0), dropped(15));
+        losses.on_flushed(dropped(0), dropped(15));
         assert_eq!(update(&losses, 16), 1);
         assert_eq!(losses.take_unreported(), dropped(1));
         assert_eq!(update(&losses, 16), 0);
@@ -215,15 +212,15 @@ mod tests {
         let losses = Losses::default();
         let lettered = ReceiptCell::default();
         let flushed = ReceiptCell::default();
-        let next_flush = losses.next_flush();
+        let failed_flushes = losses.failed_flushes();
 
         losses.on_dead_letter(Some(&lettered));
-        losses.on_receipt(&lettered, Outcome::Failed, next_flush);
-        losses.on_receipt(&lettered, Outcome::Failed, next_flush);
+        losses.on_receipt(&lettered, Outcome::Failed, failed_flushes);
+        losses.on_receipt(&lettered, Outcome::Failed, failed_flushes);
         assert_eq!(update(&losses, 2), 1);
 
-        losses.on_flushed(losses.begin_flush(), dropped(0), dropped(2));
-        losses.on_receipt(&flushed, Outcome::Failed, next_flush);
+        losses.on_flushed(dropped(0), dropped(2));
+        losses.on_receipt(&flushed, Outcome::Failed, failed_flushes);
         assert_eq!(update(&losses, 3), 1);
     }
 }

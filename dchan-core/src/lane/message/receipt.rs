@@ -48,6 +48,8 @@ pub(crate) struct ReceiptCell {
     waker: AtomicWaker,
     /// The receiver may delay its acknowledgement of the message.
     allows_delayed_ack: bool,
+    /// If no present receiver can decode the message, it does not wait for a new one.
+    is_for_present_receivers: bool,
     /// The caller of a request has stopped waiting, so the request must not go to another receiver.
     is_withdrawn: AtomicBool,
     /// The application has been told that the message is lost, by its receipt or a dead letter.
@@ -82,9 +84,18 @@ impl ReceiptCell {
         Self { allows_delayed_ack: true, ..Self::default() }
     }
 
+    /// Creates the receipt of a message that is given up as soon as all present receivers have failed to decode it.
+    pub(crate) fn for_present_receivers() -> Self {
+        Self { is_for_present_receivers: true, ..Self::default() }
+    }
+
     /// Creates the receipt of a job from a durable queue, which reads `outcomes`.
     pub(crate) fn of_queued_job(id: JobId, outcomes: Arc<JobOutcomes>) -> Self {
         Self { queue: Some((id, outcomes)), ..Self::with_delayed_ack() }
+    }
+
+    pub(crate) fn is_for_present_receivers(&self) -> bool {
+        self.is_for_present_receivers
     }
 
     /// Records that the caller has stopped waiting. If its receiver returns the request, no other receiver gets it.
