@@ -39,7 +39,7 @@ use crate::{
     ReceiverId,
     base::retry::Failure,
     budget::{Allowance, Budget, MemoryReservation},
-    lane::{Key, Message, ReceiptCell, Returned},
+    lane::{Destination, Key, Message, ReceiptCell, Returned},
 };
 
 /// How often a router checks the memory budget while it is exhausted. Other channels release memory without notice.
@@ -217,6 +217,9 @@ impl Dispatch<'_> {
 
             let jitter = self.state.random.f64();
             match circumstances.decide(returned, jitter) {
+                Fate::Reroute(message) if self.has_outlived_receivers(&message) => {
+                    self.give_up(message, Reason::Unreadable);
+                }
                 Fate::Reroute(message) => ready.push(message.into()),
                 Fate::Retry(attempt, Duration::ZERO) => ready.push(attempt.into_waiting(now)),
                 Fate::Retry(attempt, delay) => {
@@ -477,9 +480,17 @@ impl Dispatch<'_> {
             return false;
         }
 
-        let failed = message.meta.destination.excluded().iter();
-        let departed = failed.filter(|receiver| !self.state.lanes.contains_key(receiver));
-        departed.count() < MAX_DEPARTED_RECEIVERS
+        let receipt = message.meta.receipt.as_deref();
+        !receipt.is_some_and(ReceiptCell::is_for_present_receivers)
+    }
+
+    /// Whether [too many](MAX_DEPARTED_RECEIVERS) receivers have failed to decode a message, and have left.
+    fn has_outlived_receivers(&self, message: &Message) -> bool {
+        let Destination::Unreadable(failed) = &message.meta.destination else {
+            return false;
+        };
+        let departed = failed.iter().filter(|receiver| !self.state.lanes.contains_key(receiver));
+        departed.count() >= MAX_DEPARTED_RECEIVERS
     }
 
     /// Tells senders and lanes how much credit the backlog needs, and reserves its memory.

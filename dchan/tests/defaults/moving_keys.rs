@@ -39,6 +39,8 @@ async fn a_keyed_sender_goes_on_soon_after_one_of_its_receivers_is_killed() {
             assert!(last[(number % KEYS) as usize].replace(number) < Some(number));
         }
         assert!(killed.elapsed() < Duration::from_secs(4), "{:?}", killed.elapsed());
-        assert_eq!(sender.flush().await.is_err(), is_busy);
+
+        // What was sent to the victim before its end was known is lost, and reported.
+        assert_eq!(sender.flush().await.is_err(), pause == 0);
     }
 }

@@ -72,6 +72,7 @@ async fn a_receiver_with_another_type_than_a_sender_beside_it_says_which() {
     let lines = capture.saying("messages skipped: sender and receiver have different types");
     let why = lines[0].field("why").unwrap();
     assert!(why.contains("text"), "{why}");
+    assert_eq!(sender.flush().await.unwrap_err().dropped, 1);
     stop(node).await;
 }
 

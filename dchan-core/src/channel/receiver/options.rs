@@ -22,9 +22,10 @@ impl<T: Send + 'static> Receiver<T> {
     /// By default, [`recv`](Self::recv) returns [`RecvError::Undecodable`] for each such message, which ends most
     /// receive loops, and it propagates a panic in the message's `Deserialize` implementation.
     ///
-    /// A skipped message goes [to other receivers](RecvError::Undecodable), as it does after the error. The log describes how the types differ, at most five
-    /// times a minute per channel, and [`NamespaceMetrics::undecodable`](crate::NamespaceMetrics::undecodable) counts
-    /// every skipped message. The option adds a few nanoseconds to each message.
+    /// A skipped message goes [to other receivers](RecvError::Undecodable), as it does after the error. The log
+    /// describes how the types differ, at most five times a minute per channel, and
+    /// [`NamespaceMetrics::undecodable`](crate::NamespaceMetrics::undecodable) counts every skipped message. The option
+    /// adds a few nanoseconds to each message.
     ///
     /// This method is meant for receivers of [private channels](crate::Node::channel). It has the same effect as
     /// [`OpenReceiver::skip_unreadable`](crate::OpenReceiver::skip_unreadable).

@@ -124,7 +124,8 @@ impl<T> OpenSender<T> {
         self.at_least_once()
     }
 
-    /// Sets the delay before a failed message is [retried](Self::attempts), as exponential backoff with jitter.
+    /// Sets the delay before a failed message is retried, as exponential backoff with jitter. Retries need
+    /// [`attempts`](Self::attempts) or [`at_least_once`](Self::at_least_once).
     ///
     /// With `first..=longest`, the delay is `first` after the first failure and doubles after each further failure, up
     /// to `longest`; a `first` of zero is followed by 1 s. A random jitter of up to 25% is added. The default is 1 to

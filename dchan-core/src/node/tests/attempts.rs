@@ -156,7 +156,7 @@ async fn a_node_that_stops_tries_failed_jobs_once_more() {
             job.fail("still away");
             let letter = soon("a letter", letters.recv()).await.unwrap().unwrap();
             assert_eq!((letter.message, letter.attempts, &*letter.reason), (1, 7, "still away"));
-            stopping.await.unwrap().unwrap_err();
+            stopping.await.unwrap().expect("the letter has reported the job");
         }
         assert!(began.elapsed() < 2 * SECOND, "{:?}", began.elapsed());
     }

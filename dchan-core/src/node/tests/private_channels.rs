@@ -184,6 +184,8 @@ async fn a_process_that_dies_looks_like_no_end() {
         Ok(None),
         "it was dropped before it was sent"
     );
+    // The process has died before it acknowledged the first message.
+    assert_eq!(soon("the flush", to_b.flush()).await.unwrap_err().unknown, 1);
     drop((to_b, there, at_b));
     a.shutdown().await.unwrap();
 }

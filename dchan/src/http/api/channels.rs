@@ -38,12 +38,12 @@ pub(super) async fn send(
     let within = params.timeout()?;
     params.finish()?;
 
-    // The client still has the message, and had better learn at once that no receiver can decode it.
     let sender = node.sender(name.as_str()).await?;
     let deadline = Instant::now() + within;
     let sending = async {
         sender.wait_for_receivers(1).await.map_err(Problem::unavailable)?;
-        Ok::<_, Problem>(sender.send_tracked(message).await?)
+        // The client still has the message, and had better learn at once that no receiver can decode it.
+        Ok::<_, Problem>(dchan_core::Sender::send_tracked_to_present(&sender, message).await?)
     };
     let unsent = format!("no receiver had room within {within:?}; the message is not sent");
     let mut receipt = timeout_at(deadline, sending)
