@@ -113,19 +113,11 @@ fn two_subscribers_get_one_id_and_different_idempotency_keys() {
 }
 
 #[test]
-fn keys_that_make_different_jobs_duplicates_get_a_warning() {
+fn a_second_follow_up_gets_a_warning() {
     let (cluster, _node) = one();
-    let single = ok(&cluster, "push q --unique k", "a\n");
-    assert!(!single.err.contains("--unique"), "{single:?}");
-    ok(&cluster, &format!("push q --after-batch {ID}"), "a\n");
-
-    for (args, input, warning) in [
-        ("push q --unique k", "a\nb\n", "the same key, so they are skipped"),
-        ("push q --unique k --replace", "a\nb\n", "each replaces the one before"),
-        (&format!("push q --after-batch {ID}"), "b\n", "its one follow-up"),
-    ] {
-        assert_said(&ok(&cluster, args, input), warning);
-    }
+    let close = format!("push q --after-batch {ID}");
+    ok(&cluster, &close, "a\n");
+    assert_said(&ok(&cluster, &close, "b\n"), "its one follow-up");
 }
 
 /// Sends a request to the HTTP API, and returns the whole response. Each of `headers` ends with a line break.

@@ -101,7 +101,7 @@ fn a_plain_push_is_in_the_backup_and_outlasts_the_disk_of_the_leader() {
 fn a_queue_is_listed_once_and_changed() {
     let (cluster, _nodes) = three();
     ok(&cluster, "push mails", "a\na\n");
-    let pushed = ok(&cluster, "push mails --unique k --after 1h", "c\nd\n");
+    let pushed = ok(&cluster, "push mails --unique k --after 1h", "c\nc\n");
     assert!(pushed.err.contains("pushed=1 known=1"), "{pushed:?}");
     ok(&cluster, "jobs mails --pause", "");
 

@@ -93,6 +93,20 @@ fn options_that_can_only_lose_jobs_are_refused() {
 }
 
 #[test]
+fn one_key_for_different_messages_is_an_error_unless_one_job_is_to_stand_for_all() {
+    let (cluster, _node) = one();
+    let lossy = run(&cluster, "push q --unique k", "a\na\nb\nc\n");
+    assert_said(&lossy, 1, "not in the queue: line 3 to line 4\npushed=1 known=1 returned=2");
+    assert_said(&run(&cluster, "push q --unique k", "b\n"), 0, "known=1");
+
+    for (option, kept) in [("--until-begun", "a"), ("--replace", "b")] {
+        let pushed = ok(&cluster, &format!("push q --unique k {option}"), "a\nb\n");
+        assert!(!pushed.err.contains("WARN"), "{pushed:?}");
+        assert_eq!(texts(&cluster, "q", "waiting"), json!([kept]));
+    }
+}
+
+#[test]
 fn an_export_is_refused_without_import() {
     let (cluster, _node) = one();
     ok(&cluster, "jobs q --subscribe t", "");
@@ -105,6 +119,8 @@ fn an_export_is_refused_without_import() {
         ("push q", &exported),
         ("push q", &from_windows),
         ("push q --json", &indented),
+        ("push q --json", &format!("[{indented}, {indented}]")),
+        ("push q", &exported.replace('\n', "\r").repeat(2)),
         ("publish t", &exported),
     ] {
         assert_said(&run(&cluster, args, input), 1, "line 1 is an exported job");

@@ -63,7 +63,7 @@ pub(crate) async fn run(args: PushArgs, stop: Stop) -> Result<Exit, Failure> {
     }
 
     let base_id = args.ids;
-    let pusher = Pusher { queue, args, headers, answered: 0 };
+    let pusher = Pusher { queue, args, headers, first_keyed: None };
     run_session(PushSession::new(pusher, input, base_id, waits_for_room), node, &stop).await
 }
 
@@ -95,35 +95,52 @@ struct Pusher {
     queue: ReplicatedQueue<Payload>,
     args: PushArgs,
     headers: Headers,
-    /// How many messages were added or known.
-    answered: u64,
+    /// The first message, if the input has a `--unique` key that may skip later ones although they differ.
+    first_keyed: Option<Bytes>,
+}
+
+/// The answer to a push, and what is needed to judge it.
+struct Answered {
+    outcome: PushOutcome,
+    /// The id from `--ids`.
+    own_id: Option<JobId>,
+    /// The message differs from the first one, whose key it has.
+    shares_key: bool,
 }
 
 impl PushTarget for Pusher {
     const VERB: &str = "pushed";
     const STORED: &str = "in the queue";
 
-    type Outcome = PushOutcome;
+    type Outcome = Answered;
 
-    fn push(&mut self, message: Bytes, id: Option<JobId>) -> Result<Pushing<PushOutcome>, String> {
+    fn push(&mut self, message: Bytes, id: Option<JobId>) -> Result<Pushing<Answered>, String> {
+        let shares_key = self.differs_from_first_keyed(&message);
         let job = payload_of(message, &self.args.input)?;
         let push = self.push_with_options(job, id);
-        Ok(async move { push.await.map_err(NotPushed::from) }.boxed())
+
+        let pushing = async move {
+            let outcome = push.await.map_err(NotPushed::from)?;
+            Ok(Answered { outcome, own_id: id, shares_key })
+        };
+        Ok(pushing.boxed())
     }
 
     fn describe_excess() -> String {
         describe_excess()
     }
 
-    fn count(&mut self, outcome: PushOutcome) -> Counted {
-        self.answered += 1;
-        if self.answered == 2 {
-            self.warn_of_shared_key();
-        }
-
+    fn count(&mut self, Answered { outcome, own_id, shares_key }: Answered) -> Counted {
         let PushOutcome::Known { id, state } = outcome else {
             return Counted::Pushed;
         };
+        if shares_key && own_id != Some(id) {
+            return Counted::Dropped(
+                "has the --unique key of another message, and so is skipped: give each its own key, or add \
+                 --until-begun or --replace if one job is to stand for all",
+            );
+        }
+
         if self.args.after_batch.is_some() {
             warn!(target: TARGET, "--after-batch: the batch has got its one follow-up before, so this job is not added. That is right only if this command repeats an earlier one");
         } else if self.args.id == Some(id) && state == Some(JobState::Failed) {
@@ -140,16 +157,13 @@ impl PushTarget for Pusher {
 }
 
 impl Pusher {
-    /// Warns if the messages of an input are duplicates of each other. That is no error, because a stream of messages
-    /// with one key can be meant to debounce.
-    fn warn_of_shared_key(&self) {
-        if self.args.replace {
-            warn!(target: TARGET, "--unique gives all messages of the input the same key, so each replaces the one before it, unless that has begun");
-        } else if self.args.until_begun {
-            warn!(target: TARGET, "--unique gives all messages of the input the same key, so they are skipped while one of them has not begun");
-        } else if self.args.unique.is_some() {
-            warn!(target: TARGET, "--unique gives all messages of the input the same key, so they are skipped while one of them is in the queue");
+    /// Returns whether a message would be lost if the key of the input skips it. `--replace` and `--until-begun` say that
+    /// this is meant, and a repeat of the same message loses nothing.
+    fn differs_from_first_keyed(&mut self, message: &Bytes) -> bool {
+        if self.args.unique.is_none() || self.args.replace || self.args.until_begun {
+            return false;
         }
+        self.first_keyed.get_or_insert_with(|| message.clone()) != message
     }
 
     /// Builds a push with the options of the command.

@@ -76,6 +76,8 @@ pub(crate) type Pushing<O> = BoxFuture<'static, Result<O, NotPushed>>;
 pub(crate) enum Counted {
     Pushed,
     Known,
+    /// The message is left out like an invalid one, for this reason.
+    Dropped(&'static str),
 }
 
 /// Pushes the messages of the input, and reports what became of them.
@@ -95,7 +97,7 @@ pub(crate) struct PushSession<T> {
     pushed: u64,
     /// How many messages were skipped, because the queue has a job with their unique key or id.
     known: u64,
-    /// How many messages cannot become jobs, as they are too large or malformed.
+    /// How many messages cannot become jobs, as they are too large or malformed, or have the key of another.
     invalid: u64,
     /// The numbers of the messages that are certainly not in the queue, with only the first of the invalid ones.
     left_out: Vec<u64>,
@@ -308,6 +310,7 @@ impl<T: PushTarget> PushSession<T> {
                 match self.target.count(outcome) {
                     Counted::Pushed => self.pushed += 1,
                     Counted::Known => self.known += 1,
+                    Counted::Dropped(why) => self.leave_out(number, why),
                 }
                 progress.add(1, len);
                 return Ok(());

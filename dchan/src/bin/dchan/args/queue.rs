@@ -40,6 +40,9 @@ pub(crate) struct PushArgs {
     pub(crate) at: Option<SystemTime>,
 
     /// Deduplication key: skip the push while a job with this key is waiting, delayed or running
+    ///
+    /// All messages of the input get this key. One that is skipped although it differs from the first counts as returned,
+    /// unless --replace or --until-begun is given.
     #[arg(long, value_name = "KEY", value_parser = unique_key)]
     pub(crate) unique: Option<String>,
     /// Replace the waiting or delayed job that has the --unique key. With --after, this debounces
