@@ -799,7 +799,12 @@ impl Applier<'_> {
         if replaces || !self.state.competes(new.has_failed()) {
             return None;
         }
-        let (_, holder) = self.state.key_holder(queue, key)?;
+        let (number, holder) = self.state.key_holder(queue, key)?;
+
+        // A cancelled job is over for users, and only loses its key. Earlier formats have a replacement for such a push.
+        if jobs.options(number).is_cancelled && self.state.format >= Format::Four {
+            return None;
+        }
         Some(known(holder))
     }
 

@@ -54,6 +54,8 @@ pub(crate) struct Snapshot<B = PinnedBlobs> {
     /// The records of the queues, their schedules and their subscriptions.
     queue_records: VecDeque<(QueueNumber, Record)>,
     tables: Tables,
+    /// Whether any frame has been made.
+    has_begun: bool,
     /// The next job, and the next of its parts.
     next_job: JobNumber,
     next_part: usize,
@@ -134,10 +136,11 @@ impl<B: Contents> Snapshot<B> {
                 last_attempts,
                 running,
             },
+            has_begun: false,
             next_job: 0,
             next_part: 0,
             remembered: state.remembered.ends().clone(),
-            batches: BatchSnapshot::new(state, now, wall),
+            batches: BatchSnapshot::new(&state.batches, now, wall),
             forgotten_ids: state.remembered.forgotten(),
             blobs,
         };
@@ -187,6 +190,11 @@ impl<B: Contents> Snapshot<B> {
 
     /// Returns the next frame, which is empty at the end. Blocks.
     pub(crate) fn next_frame(&mut self) -> io::Result<Vec<Section>> {
+        if !self.has_begun {
+            self.has_begun = true;
+            self.batches.find_held_back(&self.tables.jobs);
+        }
+
         let mut sections = BTreeMap::new();
         let mut weight = 0;
         while weight < FRAME_WEIGHT

@@ -117,8 +117,8 @@ pub(super) fn on_removed(applier: &mut Applier<'_>, number: JobNumber, job: &Job
     }
 }
 
-/// Ends the closed batches without unfinished members, and forgets the old ones. This comes last in an entry, so that a batch does not end
-/// between the removal of a member and the addition of its replacement.
+/// Ends the closed batches without unfinished members, and forgets the old ones. This comes last in an entry, so that a batch
+/// does not end between the removal of a member and the addition of its replacement.
 pub(super) fn conclude(applier: &mut Applier<'_>) {
     let now = applier.state.now;
 

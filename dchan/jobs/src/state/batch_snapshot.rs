@@ -7,14 +7,10 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use dchan_core::{JobId, Namespace};
+use dchan_raft::internal::SeqMap;
 use imbl::OrdMap;
 
-use super::{
-    Batch, Batches, Job, QueueNumber, State,
-    batches::{FollowUp, Stage},
-    members::Members,
-    usage,
-};
+use super::{Batch, Batches, Job, QueueNumber, batches::FollowUp, members::Members, usage};
 use crate::entry::{
     JobNumber, Millis, Role,
     backup::{Record, SavedBatch, SavedRole},
@@ -52,25 +48,24 @@ pub(super) struct LaterBatches {
 }
 
 impl BatchSnapshot {
-    pub(super) fn new(state: &State, now: Millis, wall: Millis) -> Self {
-        let State { batches, jobs, .. } = state;
-
-        let mut held_back = BTreeSet::new();
-        for (id, batch) in batches.in_stage(Stage::Followed) {
-            let follow_up = batch.ready_follow_up().and_then(|number| jobs.get(number));
-            if follow_up.is_some_and(Job::is_held_back) {
-                held_back.insert(id);
-            }
-        }
-
+    pub(super) fn new(batches: &Batches, now: Millis, wall: Millis) -> Self {
         Self {
-            held_back,
             all: batches.all().clone(),
             members: batches.members().clone(),
             turnover: batches.turnover,
             now,
             wall,
             ..Self::default()
+        }
+    }
+
+    /// Notes which follow-ups among these jobs are held back. It looks at each batch, so it must not hold the state's lock.
+    pub(super) fn find_held_back(&mut self, jobs: &SeqMap<Job>) {
+        for (id, batch) in &self.all {
+            let follow_up = batch.ready_follow_up().and_then(|number| jobs.get(number));
+            if follow_up.is_some_and(Job::is_held_back) {
+                self.held_back.insert(*id);
+            }
         }
     }
 

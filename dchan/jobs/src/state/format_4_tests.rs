@@ -258,6 +258,18 @@ fn a_retried_job_gets_its_key_back_only_if_that_is_free() {
 }
 
 #[test]
+fn a_plain_push_takes_the_key_of_a_cancelled_job_that_still_runs() {
+    let mut member = Member::new();
+    member.add(1, key());
+    member.lend(1);
+    member.cancel(1);
+
+    member.add(2, key());
+    assert_eq!([1, 2].map(|id| member.job(id).unique()), [None, Some("key")]);
+    assert_eq!(member.push(3, key()), known(2, Some(JobState::Waiting)));
+}
+
+#[test]
 fn a_job_that_arrives_as_failed_passes_the_key_and_the_bound_and_keeps_its_age() {
     let mut member = Member::new();
     member.step(Step::SetBound(queue(), Some(1)));

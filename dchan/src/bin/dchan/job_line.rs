@@ -214,15 +214,19 @@ fn background_of(line: &JobLine) -> Result<Background, String> {
     })
 }
 
-/// Returns whether a text is a line of an export, of any release and whether or not it could be imported.
+/// Returns whether a text begins with a job of an export, of any release and whether or not it could be imported.
 pub(crate) fn is_exported_job(text: &[u8]) -> bool {
-    // This spares nearly all other texts from being parsed.
+    // `jq -s` puts the jobs into an array.
     let text = text.strip_prefix(BOM).unwrap_or(text).trim_ascii_start();
+    let text = text.strip_prefix(b"[").unwrap_or(text).trim_ascii_start();
+
+    // This spares nearly all other texts from being parsed.
     if !text.starts_with(b"{") || memchr::memmem::find(text, b"\"due_in_ms\"").is_none() {
         return false;
     }
 
-    let Ok(fields) = serde_json::from_slice::<BTreeMap<String, IgnoredAny>>(text) else {
+    let mut from = serde_json::Deserializer::from_slice(text);
+    let Ok(fields) = BTreeMap::<String, IgnoredAny>::deserialize(&mut from) else {
         return false;
     };
     let telling = ["id", "state", "due_in_ms", "pushed_at", "schema", "value"];
