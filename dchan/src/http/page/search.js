@@ -18,7 +18,6 @@ const PLACEHOLDERS = {
   batch: "id",
   "older-than": "e.g. 30d",
   "newer-than": "e.g. 2h",
-  "failed-for": "e.g. 30d",
 };
 const PAGE_JOBS = 50;
 /** As in the server's excerpts: how many characters one has, and how many of them come before the match. */
@@ -111,8 +110,8 @@ function selectionForm(channel, state) {
     if (location.hash === before) loadJobs();
   };
 
-  // `retrying` has no text, so a link sets it.
-  const withText = Object.entries(CONDITIONS).filter(([name]) => name !== "retrying" && (given[name] || fitsState(name, state)));
+  // `retrying` has no text, so a link sets it. Only an address has `failed-for`, as the age of a failed job says the same.
+  const withText = Object.entries(CONDITIONS).filter(([name]) => name !== "retrying" && (given[name] || name !== "failed-for"));
   const fields = withText.map(([name, label]) => el("label", el("small", label), el("input", {
     type: "search",
     name,

@@ -130,6 +130,7 @@ fn on_event(state: &mut State, repeats: &mut Repeats, event: Event) -> KeyOutcom
 
     let now = Instant::now();
     if !repeats.admit(key.code, now) {
+        state.message = Some("The key was repeated too soon, so it has counted only once".into());
         return KeyOutcome::Nothing;
     }
 
