@@ -2,7 +2,9 @@
 
 use std::{
     env,
+    fs::{self, File},
     net::SocketAddr,
+    path::Path,
     process::{Command, Stdio},
 };
 
@@ -16,6 +18,8 @@ pub(crate) const DOWN: &str = "\u{e015}";
 pub(crate) const TAB: &str = "\u{e004}";
 pub(crate) const ENTER: &str = "\u{e007}";
 pub(crate) const ESCAPE: &str = "\u{e00c}";
+
+const MAX_DRIVER_STARTS: usize = 5;
 
 /// It starts nothing that would look for a network.
 const FLAGS: [&str; 7] = [
@@ -54,11 +58,8 @@ impl Browser {
             return None;
         }
         let profile = tempfile::tempdir().unwrap();
-        let mut command = Command::new("chromedriver");
-        command.arg("--port=0").stdout(Stdio::piped()).stderr(Stdio::null());
-        let mut driver = Process::new(command.env("TMPDIR", profile.path()).spawn().unwrap(), None);
-        let port = driver.says("ChromeDriver was started successfully on port ");
-        let at = SocketAddr::from(([127, 0, 0, 1], port.trim_end_matches('.').parse().unwrap()));
+        let started = (0..MAX_DRIVER_STARTS).find_map(|_| start_driver(profile.path()));
+        let (driver, at) = started.expect("chromedriver finds no free port");
         let mut browser = Self { _driver: driver, at, session: String::new(), _profile: profile };
         let options = json!({ "args": browser.flags() });
         let wanted =
@@ -230,6 +231,30 @@ impl Drop for Browser {
             self.command(&format!("DELETE {}", self.session), &Value::Null);
         }
     }
+}
+
+/// Starts `chromedriver`, and returns it with its address. It takes a free port for IPv6, and ends if another test has
+/// the same one for IPv4. The result is then `None`.
+fn start_driver(dir: &Path) -> Option<(Process, SocketAddr)> {
+    let log = dir.join("driver.log");
+    let mut command = Command::new("chromedriver");
+    command.arg("--port=0").env("TMPDIR", dir);
+    command.stdout(File::create(&log).unwrap()).stderr(Stdio::null());
+    let driver = Process::new(command.spawn().unwrap(), None);
+
+    let port = until_blocking("chromedriver listens", || {
+        let said = fs::read_to_string(&log).unwrap();
+        if said.contains("port not available") {
+            return Ok(None);
+        }
+
+        let rest = said.split_once("started successfully on port ");
+        match rest.and_then(|(_, rest)| rest.split_once('.')) {
+            Some((port, _)) => Ok(Some(port.parse().unwrap())),
+            None => Err(said),
+        }
+    })?;
+    Some((driver, SocketAddr::from(([127, 0, 0, 1], port))))
 }
 
 fn decode_base64(text: &str) -> Vec<u8> {
