@@ -1,7 +1,7 @@
 //! A plain receiver gets a gap where it has missed broadcasts, and one for each absence. It gets none on a channel without
 //! broadcasts, for the values of `keep_last`, or without a cause (`docs/publish-subscribe.md`).
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 use super::{
     Run, Verdict,
@@ -71,8 +71,17 @@ fn causes(run: &Run<'_>, end: &OpenEnd, seen: &Seen) -> Verdict {
     require!(has_broadcasts, "{:?} gets a gap on a channel without broadcasts", end.id);
 
     let life = end.opened.at.saturating_sub(TRANSIT)..first.at;
-    require!(!run.timeline.is_calm(life), "{:?} gets a gap without a cause", end.id);
+    let has_cause = !run.timeline.is_calm(life) || has_lost_tag(run, end, first.at);
+    require!(has_cause, "{:?} gets a gap without a cause", end.id);
     Ok(())
+}
+
+/// Whether the node of a receiver has removed its tag by this time. If it sets the tag again, the broadcasts of a sender
+/// with `only` go on behind a hole.
+fn has_lost_tag(run: &Run<'_>, end: &OpenEnd, by: Duration) -> bool {
+    let period = end.opened.at.saturating_sub(TRANSIT)..=by;
+    let mut own = run.history.iter().filter(|entry| entry.process == Some(end.process));
+    own.any(|entry| matches!(entry.event, Event::Tagged(false)) && period.contains(&entry.at))
 }
 
 /// Checks that a gap lies between any two copies from one sender that do not follow each other.
@@ -106,7 +115,8 @@ fn absence(run: &Run<'_>, end: &OpenEnd, seen: &Seen) -> Verdict {
         && plan.has_fixed_founders()
         && freeze.end - freeze.start >= plan.lease() + RECOVERY;
     let is_only_fault =
-        timeline.is_calm_apart_from(end.opened.at..FOREVER, machine, &[FaultKind::Freeze]);
+        timeline.is_calm_apart_from(end.opened.at..FOREVER, machine, &[FaultKind::Freeze])
+            && !has_lost_tag(run, end, FOREVER);
     let has_had_one = seen.broadcasts.first().is_some_and(|(first, _)| first.at < freeze.start);
 
     let gaps = seen.gaps.len();

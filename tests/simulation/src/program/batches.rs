@@ -271,7 +271,9 @@ impl Batch {
             return Ok(());
         }
 
-        if self.first_members().contains(&job.id()) && chance(0.25) {
+        // The last retries may come after the end of the batch, which then takes no further member.
+        let share = if app.is_active() { 0.25 } else { 0.6 };
+        if self.first_members().contains(&job.id()) && chance(share) {
             self.add_member(job.id().child(CHILD), number).await;
         }
 

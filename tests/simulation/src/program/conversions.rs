@@ -8,7 +8,7 @@ use serde_json::value::RawValue;
 use super::App;
 use crate::{
     history::{Conversion, Event, MessageId},
-    plan::Feature,
+    plan::{Clock, Feature},
 };
 
 const CHANNEL: &str = "transfers";
@@ -187,7 +187,14 @@ fn send<T: Serialize + Send + 'static>(
     make: fn(u64) -> T,
 ) -> BoxFuture<'_, Option<()>> {
     Box::pin(async move {
-        let sender = app.expect("opening a sender", app.node.sender::<T>(CHANNEL).await)?;
+        // A message that does not fit waits `times.lane` for another receiver, unless it has a key. In real time, that is
+        // longer than the run.
+        let mut open = app.node.sender::<T>(CHANNEL);
+        if app.plan().clock == Clock::Real {
+            open = open.keyed(|_| 0);
+        }
+        let sender = app.expect("opening a sender", open.await)?;
+
         let id = app.next_id();
         app.record(Event::Converting(id, conversion));
         let sent = sender.send_tracked(make(id.0)).await;
