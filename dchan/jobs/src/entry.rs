@@ -21,8 +21,9 @@ use dchan_core::{JobId, Namespace, internal::retry::RetryPolicy};
 pub use dchan_report::internal::JobCause;
 use serde::{Deserialize, Serialize};
 
-pub use self::supplement::{Background, Supplement};
+pub use self::supplement::Supplement;
 pub use crate::base::millis::{Millis, millis};
+pub use crate::info::background::Background;
 use crate::{
     JobState, JobStatus, Priority, Timing,
     options::{

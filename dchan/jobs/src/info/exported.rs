@@ -4,7 +4,7 @@ use std::time::{Duration, SystemTime};
 
 use dchan_core::{Headers, JobId, StoredMessage};
 
-use crate::{JobState, Priority, QueueJob, entry::Background, options::retry::Retries};
+use crate::{JobState, Priority, QueueJob, info::background::Background, options::retry::Retries};
 
 /// The reason of a job that an export shows as failed, because its last attempt was running.
 pub(crate) const CUT_SHORT: &str =

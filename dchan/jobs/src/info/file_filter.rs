@@ -13,7 +13,9 @@ use super::{
     selection::{Condition, Selection},
     text_search::TextSearch,
 };
-use crate::{JobState, QueueJob, base::content, entry::Background, options::retry::Retries};
+use crate::{
+    JobState, QueueJob, base::content, info::background::Background, options::retry::Retries,
+};
 
 /// A selection for an export from files. Ages count until now, as they would in the cluster.
 pub(crate) struct FileFilter {

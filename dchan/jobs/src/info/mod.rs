@@ -1,5 +1,6 @@
 //! The descriptions of queues and their jobs, and the changes that operators make.
 
+pub(crate) mod background;
 pub(crate) mod batch;
 pub(crate) mod excerpt;
 pub(crate) mod exported;
@@ -19,9 +20,10 @@ use std::{
 };
 
 use dchan_core::{JobCounts, JobId, Namespace};
+use dchan_report::internal::JobCause;
 use serde::{Deserialize, Serialize};
 
-use crate::{Priority, entry::JobCause};
+use crate::Priority;
 
 /// Whether a push added its job or was deduplicated.
 ///

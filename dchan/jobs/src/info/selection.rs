@@ -11,7 +11,9 @@ use super::{
     pasted::{reason_has, resembles},
     short_id::ShortId,
 };
-use crate::{JobState, base::millis::Millis, entry::Background, options::retry::Retries};
+use crate::{
+    JobState, base::millis::Millis, info::background::Background, options::retry::Retries,
+};
 
 const MAX_CONDITIONS: usize = 16;
 /// The maximum length of the text of a condition, in bytes.
