@@ -7,8 +7,8 @@ use serde_json::json;
 use crate::cli::{
     calls::{call, serve},
     process::{Cluster, until},
-    replicated::{each, json, ok, one, work},
-    work::send,
+    replicated::{self, each, json, ok, one},
+    work::{send, work},
 };
 
 const ANSWERS: &str = r#"while read -r line || [ -n "$line" ]; do echo '{"id": null, "outcome": "fail", "reason": "secret"}'; done"#;
@@ -17,7 +17,7 @@ const ANSWERS: &str = r#"while read -r line || [ -n "$line" ]; do echo '{"id": n
 fn jobs_that_are_answered_stay_as_they_were_and_the_worker_ends() {
     let (cluster, _node) = one();
     let args = ["q", "--at-once", "4", "--", "sh", "-c", ANSWERS];
-    let mut worker = work(&cluster, &args, Stdio::null());
+    let mut worker = replicated::work(&cluster, &args, Stdio::null());
 
     // A blank job gets no answer, and so does not show that the command is an ordinary one.
     ok(&cluster, "push q", "\n");
@@ -54,11 +54,15 @@ fn an_answer_is_noticed_on_a_terminal_which_the_command_still_detects() {
 }
 
 #[test]
-fn output_that_only_has_an_outcome_among_its_fields_is_no_answer() {
+fn data_with_an_outcome_is_no_answer() {
     let cluster = Cluster::start();
-    for output in [r#"{"order": 7, "outcome": "fail"}"#, r#"{"id": 7, "outcome": "approved"}"#] {
-        let mut worker = crate::cli::work::work(&cluster, &[], &["cat"]);
-        send(&cluster, &[], output).ends_with(0);
+    for (command, job) in [
+        (&["echo", r#"{"order": 7, "outcome": "fail"}"#][..], "1"),
+        (&["echo", r#"{"id": 7, "outcome": "approved"}"#], "1"),
+        (&["cat"], r#"{"id": 7, "outcome": "fail"}"#),
+    ] {
+        let mut worker = work(&cluster, &[], command);
+        send(&cluster, &[], job).ends_with(0);
         worker.signal("-TERM");
         worker.ends_with(0);
     }
@@ -67,10 +71,10 @@ fn output_that_only_has_an_outcome_among_its_fields_is_no_answer() {
 #[test]
 fn a_failure_is_noticed_after_an_answer_that_says_done() {
     let cluster = Cluster::start();
-    let mut worker = crate::cli::work::work(&cluster, &[], &["cat"]);
-    send(&cluster, &[], r#"{"id": 7, "outcome": "done"}"#).ends_with(0);
+    let mut worker = work(&cluster, &[], &["sed", r#"s/.*/{"id": 7, "outcome": "&"}/"#]);
+    send(&cluster, &[], "done").ends_with(0);
 
-    let _sender = send(&cluster, &[], r#"{"id": 8, "outcome": "fail"}"#);
+    let _sender = send(&cluster, &[], "fail");
     worker.ends_with(2);
 }
 

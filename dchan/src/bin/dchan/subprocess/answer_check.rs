@@ -11,6 +11,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use memchr::memmem;
 use rustix::io::Errno;
 use serde_json::{Map, Value};
 use tokio::{net::unix::pipe, sync::oneshot, task::spawn_blocking};
@@ -81,7 +82,7 @@ pub(super) struct CheckedStdout {
 
 impl CheckedStdout {
     /// Also returns the stdout for the command. It is a terminal if that of this process is one.
-    pub(super) fn start() -> io::Result<(Self, Stdio)> {
+    pub(super) fn start(job: &[u8]) -> io::Result<(Self, Stdio)> {
         let (ours, theirs) = if io::stdout().is_terminal() {
             pseudo_terminal::open_like_stdout()?
         } else {
@@ -94,7 +95,7 @@ impl CheckedStdout {
 
         let ended = CancellationToken::new();
         let (verdict, finding) = oneshot::channel();
-        tokio::spawn(forward(output, ended.clone(), verdict));
+        tokio::spawn(forward(output, job.to_vec(), ended.clone(), verdict));
         Ok((Self { finding, running: ended.drop_guard() }, theirs.into()))
     }
 
@@ -109,10 +110,11 @@ impl CheckedStdout {
 /// Copies stdout to its end. Sends the verdict once the output of the command itself is copied.
 async fn forward(
     output: pipe::Receiver,
+    job: Vec<u8>,
     ended: CancellationToken,
     verdict: oneshot::Sender<io::Result<Finding>>,
 ) {
-    let finding = copy_and_check(&output, &ended).await;
+    let finding = copy_and_check(&output, &job, &ended).await;
     let has_failed = finding.is_err();
 
     // Sending fails only if the job does not wait any more.
@@ -123,7 +125,15 @@ async fn forward(
 }
 
 /// Copies all that the command writes before it has `ended`, and returns what is found in it.
-async fn copy_and_check(output: &pipe::Receiver, ended: &CancellationToken) -> io::Result<Finding> {
+async fn copy_and_check(
+    output: &pipe::Receiver,
+    job: &[u8],
+    ended: &CancellationToken,
+) -> io::Result<Finding> {
+    let find = |line: &Line| match line {
+        Line::Whole(line) => find_in_line(line, job),
+        _ => Finding::Nothing,
+    };
     let mut splitter = LineSplitter::new(b'\n', MAX_ANSWER_LEN);
     let mut finding = Finding::Nothing;
     let mut is_last = false;
@@ -141,11 +151,11 @@ async fn copy_and_check(output: &pipe::Receiver, ended: &CancellationToken) -> i
 
         let mut lines = Vec::new();
         splitter.push(chunk.clone(), &mut lines);
-        finding = lines.iter().map(find_in_whole).fold(finding, Finding::max);
+        finding = lines.iter().map(find).fold(finding, Finding::max);
         print(chunk).await?;
     }
 
-    Ok(splitter.finish().iter().map(find_in_whole).fold(finding, Finding::max))
+    Ok(splitter.finish().iter().map(find).fold(finding, Finding::max))
 }
 
 /// Copies the output of processes that the command has left behind.
@@ -211,22 +221,18 @@ async fn print(chunk: Bytes) -> io::Result<()> {
 }
 
 /// Looks for answers in the whole output of a command.
-pub(super) fn find_in_output(output: &[u8]) -> Finding {
+pub(super) fn find_in_output(output: &[u8], job: &[u8]) -> Finding {
     output
         .split(|byte| *byte == b'\n')
-        .map(find_in_line)
+        .map(|line| find_in_line(line, job))
         .fold(Finding::Nothing, Finding::max)
 }
 
-fn find_in_whole(line: &Line) -> Finding {
-    match line {
-        Line::Whole(line) => find_in_line(line),
-        _ => Finding::Nothing,
-    }
-}
-
-fn find_in_line(line: &[u8]) -> Finding {
-    if memchr::memmem::find(line, b"\"outcome\"").is_none() {
+fn find_in_line(line: &[u8], job: &[u8]) -> Finding {
+    // A command such as `tee` prints its job, which must not be able to stop the worker.
+    if memmem::find(line, b"\"outcome\"").is_none()
+        || memmem::find(job, line.trim_ascii()).is_some()
+    {
         return Finding::Nothing;
     }
     let Ok(fields) = serde_json::from_slice::<Map<String, Value>>(line) else {

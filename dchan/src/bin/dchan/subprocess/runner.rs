@@ -211,7 +211,7 @@ impl JobRunner {
 
         if is_checked && let Outcome::Done(output) = &outcome {
             // The caller reads the reply, so a failure in it may be the service's own way to report one.
-            if find_in_output(output) == Finding::NullId {
+            if find_in_output(output, job) == Finding::NullId {
                 return Outcome::NeedsKeepRunning;
             }
             self.answer_check.note_success(job);
@@ -289,7 +289,7 @@ impl JobRunner {
         let stdin = stdin_for(job)?;
         let (checked, stdout) = match stdout {
             StdoutTo::Ours if self.answer_check.is_on() => {
-                let (checked, stdout) = CheckedStdout::start()?;
+                let (checked, stdout) = CheckedStdout::start(job)?;
                 (Some(checked), stdout)
             }
             StdoutTo::Ours => (None, Stdio::inherit()),
