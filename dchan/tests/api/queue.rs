@@ -121,6 +121,14 @@ async fn kills_lose_no_job_and_repeat_none_whose_worker_lives() {
     let (mut pushed, mut next) = (BTreeSet::new(), 0);
     for _ in 0..kills {
         let queue = WAIT.soon("the queue", cluster.node(0).jobs::<u32>("q")).await.unwrap();
+
+        // A slow machine may confirm no push in the time until the kill.
+        for _ in 0..4 {
+            next += 1;
+            WAIT.soon("a push", queue.push(next)).await.unwrap();
+            pushed.insert(next);
+        }
+
         let pushing = async {
             loop {
                 next += 1;
