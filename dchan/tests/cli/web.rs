@@ -9,6 +9,7 @@ use std::{
 };
 
 use serde_json::Value;
+use tokio::time::Instant;
 
 use crate::cli::{
     certs::Authority,
@@ -215,4 +216,31 @@ fn sought_jobs_are_counted_apart_and_hold_up_no_plain_discard() {
     ok(&cluster, "jobs q --discard all", "");
     assert_eq!(counts()["delayed"], 0);
     worker.signal("-CONT");
+}
+
+#[test]
+fn a_listener_is_told_that_its_node_was_out_of_the_cluster() {
+    let cluster = Cluster::start();
+    let at = free_addresses::<1>().remove(0);
+    let mut program = cluster.program();
+    program.args(["node", "--http", &at, "--listen", "127.0.0.1:0"]);
+    program.args(["--cluster", "test", "--peers", &cluster.founder]);
+    program.env("DCHAN_HTTP_TOKEN", TOKEN);
+    let node = cluster.spawn_with(&mut program, Stdio::null(), Stdio::null()).ready();
+
+    let authorization = format!("authorization: Bearer {TOKEN}\r\n");
+    let mut lines = get_with(&at, "/channels/bulletins/events", &authorization);
+    assert!(lines.any(|line| line == ": listening"));
+    let is_listed = || ok(&cluster, "list", "").out.contains("bulletins");
+    assert!(is_listed());
+
+    // No sender knows the listener from here on, so none can count what it misses.
+    node.signal("-STOP");
+    until("the cluster has lost the node", || !is_listed());
+    node.signal("-CONT");
+
+    // Comments keep the stream alive, so reading it would never time out.
+    let deadline = Instant::now() + PATIENCE;
+    let mut in_time = lines.take_while(|_| Instant::now() < deadline);
+    assert_eq!(in_time.find(|line| line.starts_with("event:")).as_deref(), Some("event: gap"));
 }

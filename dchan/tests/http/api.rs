@@ -391,6 +391,8 @@ async fn a_slow_listener_is_told_of_all_that_it_has_missed_even_at_the_end() {
         assert!(Instant::now() < deadline, "{got} have arrived, and {missed} are reported");
         match block_in_place(|| lines.next()).unwrap().unwrap().strip_prefix("data: ") {
             Some(text) if text.starts_with('"') => got += 1,
+            // Two losses at the same moment can have one count, which a gap then follows.
+            Some("{}") => {}
             Some(count) => missed += count.parse::<u64>().unwrap(),
             None => {}
         }

@@ -1,6 +1,7 @@
 //! Sends and broadcasts messages, and streams those of a channel as server-sent events.
 //!
-//! A listener without a subject gets a receiver of its own that *may miss* broadcasts: senders never wait for it.
+//! A listener without a subject gets a receiver of its own that *may miss* broadcasts: senders never wait for it. It is
+//! told wherever it may have missed some.
 
 use std::{sync::Arc, time::Duration};
 
@@ -17,14 +18,12 @@ use tokio::{
 
 use super::{
     JsonBody, Params, Problem, json,
-    listener::{CAPACITY, KEEP_ALIVE, KEEP_ALIVE_INTERVAL, answer_with},
+    listener::{CAPACITY, GAP, KEEP_ALIVE, KEEP_ALIVE_INTERVAL, answer_with},
 };
 use crate::http::answers::Answer;
 
 /// How long a broadcast waits for connections to the receivers in the membership view.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// How often a listener that gets nothing is told of the broadcasts that it has missed since its last message.
-const MISSED_INTERVAL: Duration = Duration::from_secs(1);
 
 type Listener = Receiver<WithTextForms<JsonLine>>;
 
@@ -113,7 +112,7 @@ pub(super) async fn listen(
     let Ok(permit) = listeners.clone().try_acquire_owned() else {
         return Err(Problem::unavailable("this node has too many listeners"));
     };
-    let opening = node.receiver(name.as_str()).may_miss().capacity_bytes(CAPACITY);
+    let opening = node.receiver(name.as_str()).may_miss().report_gaps().capacity_bytes(CAPACITY);
     let receiver = timeout(within, opening)
         .await
         .map_err(|_| Problem::unavailable(format!("the cluster had no quorum for {within:?}")))??;
@@ -126,36 +125,29 @@ pub(super) async fn listen(
     Ok(answer_with(events))
 }
 
-/// Waits for what a listener gets next: a message, a count of missed broadcasts, or a comment that keeps the stream
+/// Waits for what a listener gets next: a message, a count of missed broadcasts, a gap, or a comment that keeps the stream
 /// alive. Returns `None` at the end of the stream.
 async fn next_event(receiver: &mut Listener) -> Option<Bytes> {
-    let began = Instant::now();
-    loop {
-        match timeout(MISSED_INTERVAL, receiver.recv_delivery()).await {
-            Ok(Ok(Some(delivery))) => {
-                let notice = if delivery.missed > 0 {
-                    missed_event(delivery.missed)
-                } else {
-                    String::new()
-                };
-                let WithTextForms(JsonLine(json)) = &delivery.value;
-                return Some([notice.as_bytes(), b"data: ", json, b"\n\n"].concat().into());
-            }
-            // A message that cannot be turned into JSON counts as missed.
-            Ok(Err(RecvError::Undecodable { .. })) => return Some(missed_event(1).into()),
-            Ok(Ok(None) | Err(_)) => return None,
-            Err(_elapsed) => {}
-        }
+    let delivery = match timeout(KEEP_ALIVE_INTERVAL, receiver.recv_delivery()).await {
+        Ok(Ok(Some(delivery))) => delivery,
+        // Nobody has counted what was broadcast while the cluster had lost this node, or by a sender that has died.
+        Ok(Err(RecvError::Gap)) => match receiver.take_missed() {
+            0 => return Some(GAP),
+            missed => return Some(missed_event(missed).into()),
+        },
+        // A message that cannot be turned into JSON counts as missed.
+        Ok(Err(RecvError::Undecodable { .. })) => return Some(missed_event(1).into()),
+        Ok(Ok(None) | Err(_)) => return None,
+        Err(_elapsed) => return Some(KEEP_ALIVE),
+    };
 
-        // No message has come that could tell of missed broadcasts.
-        let missed = receiver.take_missed();
-        if missed > 0 {
-            return Some(missed_event(missed).into());
-        }
-        if began.elapsed() >= KEEP_ALIVE_INTERVAL {
-            return Some(KEEP_ALIVE);
-        }
-    }
+    let notice = if delivery.missed > 0 {
+        missed_event(delivery.missed)
+    } else {
+        String::new()
+    };
+    let WithTextForms(JsonLine(json)) = &delivery.value;
+    Some([notice.as_bytes(), b"data: ", json, b"\n\n"].concat().into())
 }
 
 fn missed_event(count: u64) -> String {

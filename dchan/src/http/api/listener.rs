@@ -12,6 +12,8 @@ use crate::http::answers::{Answer, event_stream};
 pub(super) const CAPACITY: usize = 1 << 20;
 /// A comment, which shows proxies that the stream is alive, and shows the server whether the listener still is.
 pub(super) const KEEP_ALIVE: Bytes = Bytes::from_static(b":\n\n");
+/// Stands wherever a listener may have missed messages, and their number is unknown.
+pub(super) const GAP: Bytes = Bytes::from_static(b"event: gap\ndata: {}\n\n");
 /// How long a stream may be silent before the server sends [`KEEP_ALIVE`].
 pub(super) const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(15);
 

@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::{
     JsonBody, Problem, json,
-    listener::{CAPACITY, KEEP_ALIVE, KEEP_ALIVE_INTERVAL, answer_with},
+    listener::{CAPACITY, GAP, KEEP_ALIVE, KEEP_ALIVE_INTERVAL, answer_with},
     open_names::{NameInUse, OpenNames},
 };
 use crate::http::{answers::Answer, connections::Exchange};
@@ -25,7 +25,6 @@ use crate::http::{answers::Answer, connections::Exchange};
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Clients do not dispatch an event that has no data.
-const GAP: Bytes = Bytes::from_static(b"event: gap\ndata: {}\n\n");
 
 type AnyValue = WithTextForms<JsonLine>;
 
