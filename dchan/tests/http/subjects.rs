@@ -5,6 +5,7 @@ use std::{net::SocketAddr, num::NonZeroUsize, time::Duration};
 use dchan::{Builder, Headers, Namespace, Node};
 use dchan_test_support::{soon, until};
 use serde_json::{Value, json};
+use socket2::SockRef;
 use tokio::task::block_in_place;
 
 use crate::http::client::{Events, ask, send};
@@ -128,34 +129,39 @@ async fn rust_programs_and_the_api_exchange_subjects_and_texts_stay_texts() {
 async fn a_listener_that_hardly_reads_has_a_gap_and_the_others_have_none() {
     let (founder, joined) = Served::pair().await;
     let chat = joined.node.subjects::<String>("chat").publish_only().await.unwrap();
-    let mut slow = founder.listen("room");
     let mut reading = founder.listen("room");
 
-    // This is several times what the slow listener's buffer and its socket hold.
-    for number in 0..80 {
+    // A listener is disconnected if the server can write nothing for a while. The operating system would let this buffer grow,
+    // and then take nothing more until several messages are read.
+    let socket = send(founder.at, "GET /channels/chat/events?subject=room", HEADERS, "");
+    SockRef::from(socket.get_ref()).set_recv_buffer_size(64 << 10).unwrap();
+    let mut slow = block_in_place(|| Events::of(socket));
+
+    // The slow listener reads once for every third message, and gets them in order up to its gap.
+    for number in 0.. {
+        assert!(number < 200, "it has missed nothing");
         let text = format!("{number} {}", "x".repeat(100 << 10));
         chat.publish("room", text.clone()).await.unwrap();
         assert!(next(&mut reading)["value"] == text, "message {number}");
-
-        // On a slow machine, it would otherwise be disconnected before the end.
-        if number % 10 == 0 {
-            next(&mut slow);
+        if number % 3 != 0 {
+            continue;
         }
-    }
 
-    // It gets the messages in order up to its gap.
-    for number in 8.. {
         let event = block_in_place(|| slow.next_event());
         if event == "event: gap\ndata: {}" {
             break;
         }
-        assert!(number < 79, "it has missed nothing");
-        assert!(event.contains(&format!("\"{number} x")), "message {number}");
+        assert!(event.contains(&format!("\"{} x", number / 3)), "message {number}");
     }
 
-    // It goes on, after what it has had room for meanwhile.
-    chat.publish("room", "again".into()).await.unwrap();
-    while !block_in_place(|| slow.next_event()).contains("again") {}
+    // It goes on once it has room again.
+    for round in 0.. {
+        assert!(round < 200, "it gets no later message");
+        chat.publish("room", "again".into()).await.unwrap();
+        if block_in_place(|| slow.next_event()).contains("again") {
+            break;
+        }
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
