@@ -60,6 +60,7 @@ fn data_with_an_outcome_is_no_answer() {
         (&["echo", r#"{"order": 7, "outcome": "fail"}"#][..], "1"),
         (&["echo", r#"{"id": 7, "outcome": "approved"}"#], "1"),
         (&["cat"], r#"{"id": 7, "outcome": "fail"}"#),
+        (&["tr", "-d", " "], r#"{"id": 7, "outcome": "fail"}"#),
     ] {
         let mut worker = work(&cluster, &[], command);
         send(&cluster, &[], job).ends_with(0);

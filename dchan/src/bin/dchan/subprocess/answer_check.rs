@@ -229,15 +229,19 @@ pub(super) fn find_in_output(output: &[u8], job: &[u8]) -> Finding {
 }
 
 fn find_in_line(line: &[u8], job: &[u8]) -> Finding {
-    // A command such as `tee` prints its job, which must not be able to stop the worker.
-    if memmem::find(line, b"\"outcome\"").is_none()
-        || memmem::find(job, line.trim_ascii()).is_some()
-    {
+    if memmem::find(line, b"\"outcome\"").is_none() {
         return Finding::Nothing;
     }
     let Ok(fields) = serde_json::from_slice::<Map<String, Value>>(line) else {
         return Finding::Nothing;
     };
+
+    // A command such as `tee` or `jq .` prints its job, which must not be able to stop the worker.
+    let is_job = memmem::find(job, line.trim_ascii()).is_some()
+        || serde_json::from_slice(job).is_ok_and(|job: Map<String, Value>| job == fields);
+    if is_job {
+        return Finding::Nothing;
+    }
 
     // An answer may lack its id here. But an object with other fields and no id is the command's own output.
     let id = fields.get("id");

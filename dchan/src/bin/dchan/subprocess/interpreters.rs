@@ -4,39 +4,46 @@ use std::{ffi::OsString, os::unix::ffi::OsStrExt, path::Path};
 
 use super::placeholder::contains_job;
 
-const READ_STDIN: &str = "Let the script read it from stdin";
+const READ_STDIN: &str = "let the script read it from stdin";
 
 /// After these, a word is no program with arguments, as in `rsync -e ssh` and `docker run --name node`.
 const OPTIONS_WITH_A_NAME: [&str; 3] = ["-e", "--name", "--rsh"];
 
-const INTERPRETERS: [Interpreter; 11] = [
+const INTERPRETERS: [Interpreter; 12] = [
+    Interpreter {
+        names: &["env"],
+        code_options: &["-S", "--split-string"],
+        other_options: &["-C", "-u"],
+        operands: Operands::EndOptions,
+        advice: "leave out -S, and give each word as an argument of its own",
+    },
     Interpreter {
         names: &["python", "pypy"],
         code_options: &["-c"],
         other_options: &["-W", "-X"],
         operands: Operands::EndOptions,
-        advice: "Give it to the script as an argument: -c '… sys.argv[-1] …' -- {}",
+        advice: "give it to the script as an argument: -c '… sys.argv[-1] …' -- {}",
     },
     Interpreter {
         names: &["perl", "ruby"],
         code_options: &["-e", "-E"],
         other_options: &["-F", "-I", "-M", "-i", "-m", "-r"],
         operands: Operands::EndOptions,
-        advice: "Give it to the script as an argument, which it finds in ARGV: -e '…' -- {}",
+        advice: "give it to the script as an argument, which it finds in ARGV: -e '…' -- {}",
     },
     Interpreter {
         names: &["node", "nodejs", "bun"],
         code_options: &["-e", "-p", "--eval", "--print"],
         other_options: &["-r", "--import", "--input-type", "--require"],
         operands: Operands::EndOptions,
-        advice: "Give it to the script as an argument: -e '… process.argv[1] …' -- {}",
+        advice: "give it to the script as an argument: -e '… process.argv[1] …' -- {}",
     },
     Interpreter {
         names: &["php"],
         code_options: &["-r"],
         other_options: &["-c", "-d"],
         operands: Operands::EndOptions,
-        advice: "Give it to the script as an argument: -r '… $argv[1] …' -- {}",
+        advice: "give it to the script as an argument: -r '… $argv[1] …' -- {}",
     },
     Interpreter {
         names: &["julia", "lua", "luajit", "osascript", "Rscript"],
@@ -50,14 +57,14 @@ const INTERPRETERS: [Interpreter; 11] = [
         code_options: &["-c", "--command"],
         other_options: &["-U", "-d", "-f", "-h", "-p", "-v"],
         operands: Operands::Data,
-        advice: "Give it to a file of SQL as a variable, which is :'job' there: -v job={} -f FILE",
+        advice: "give it to a file of SQL as a variable, which is :'job' there: -v job={} -f FILE",
     },
     Interpreter {
         names: &["mariadb", "mysql"],
         code_options: &["-e", "--execute"],
         other_options: &["-D", "-h", "-p", "-u"],
         operands: Operands::Data,
-        advice: "Write a program that reads it from stdin, and binds it as a parameter",
+        advice: "write a program that reads it from stdin, and binds it as a parameter",
     },
     Interpreter {
         names: &["awk", "gawk", "mawk", "jq"],
@@ -78,14 +85,14 @@ const INTERPRETERS: [Interpreter; 11] = [
         code_options: &[],
         other_options: &[],
         operands: Operands::CodeAfterFirst,
-        advice: "Write a program that reads it from stdin, and binds it as a parameter",
+        advice: "write a program that reads it from stdin, and binds it as a parameter",
     },
     Interpreter {
         names: &["ssh"],
         code_options: &[],
         other_options: &["-F", "-J", "-i", "-l", "-o", "-p"],
         operands: Operands::CodeAfterFirst,
-        advice: "A shell runs all that follows the host, so let the remote command read it from stdin",
+        advice: "a shell runs all that follows the host, so let the remote command read it from stdin",
     },
 ];
 

@@ -55,7 +55,7 @@ impl Placeholders {
         }
         if self.may_be_option && job.starts_with(b"-") {
             return Err(
-                "it begins with `-`, so the command could take it for an option. Write `./{}` for a file, \
+                "it begins with `-`, so the command could take it for an option. Write `./{}` for a relative path, \
                  `-- {}` if the command ends its options there, or `sh -c '…' -- {}` for a script",
             );
         }

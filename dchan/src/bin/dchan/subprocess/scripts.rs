@@ -13,9 +13,10 @@ use super::{
 /// Shells: they run the first argument behind their options as a script, if `c` is among these.
 const SHELLS: [&str; 9] = ["sh", "ash", "bash", "csh", "dash", "fish", "ksh", "tcsh", "zsh"];
 
-const SHELL_CALLERS: [ShellCaller; 4] = [
+const SHELL_CALLERS: [ShellCaller; 5] = [
     ShellCaller { name: "flock", options_with_value: b"wE" },
     ShellCaller { name: "runuser", options_with_value: b"gGsTuw" },
+    ShellCaller { name: "script", options_with_value: b"BEIOTmo" },
     ShellCaller { name: "sg", options_with_value: b"" },
     ShellCaller { name: "su", options_with_value: b"gGsTw" },
 ];
@@ -37,7 +38,7 @@ pub(super) fn refuse_script(words: &[OsString]) -> Option<String> {
         ));
     }
     if let Some(caller) = find_shell_caller(words) {
-        return Some(refusal(caller, "Let the script read it from stdin"));
+        return Some(refusal(caller, "let the script read it from stdin"));
     }
 
     if let Some(shell) = find_shell(words) {
@@ -50,7 +51,8 @@ pub(super) fn refuse_script(words: &[OsString]) -> Option<String> {
 
 fn refusal(program: &str, advice: &str) -> String {
     format!(
-        "{JOB_PLACEHOLDER} in a script of {program} would make each job a part of the script. {advice}"
+        "{JOB_PLACEHOLDER} in a script of {program} would make each job a part of the script. If the braces are the \
+         script's own, put it into a file. If not: {advice}"
     )
 }
 
@@ -62,7 +64,7 @@ fn advice_for(shell: &str) -> String {
         // The first argument is the name of the script.
         _ => format!("'… \"$1\" …' {shell}"),
     };
-    format!("Give it to the script as an argument: {shell} -c {behind_script} {JOB_PLACEHOLDER}")
+    format!("give it to the script as an argument: {shell} -c {behind_script} {JOB_PLACEHOLDER}")
 }
 
 /// Returns the shell whose script is blank, as in `sh -c "$UNSET"`.
@@ -192,6 +194,8 @@ mod tests {
             (&["flock", "l", "-c", "echo {}"], "flock"),
             (&["flock", "-w", "5", "l", "-c", "echo {}"], "flock"),
             (&["flock", "l", "sh", "-c", "echo {}"], "sh"),
+            (&["script", "-qc", "echo {}", "/dev/null"], "script"),
+            (&["env", "-S", "sh -c 'echo {}'"], "env"),
             (&["su", "-s", "/bin/sh", "bob", "-c", "echo {}"], "su"),
             (&["su", "-", "bob", "--command=echo {}"], "su"),
             (&["env", "A=b", "runuser", "-lc", "echo {}", "bob"], "runuser"),
@@ -219,7 +223,7 @@ mod tests {
             ("bash", "bash -c '… \"$1\" …' bash {}"),
             ("fish", "fish -c '… $argv[1] …' {}"),
             ("tcsh", "tcsh -c '… $1:q …' {}"),
-            ("su", "Let the script read it from stdin"),
+            ("su", "let the script read it from stdin"),
         ] {
             let text = refused(&[shell, "-c", "echo {}"]).unwrap();
             assert!(text.ends_with(hint), "{text}");
