@@ -287,7 +287,8 @@ impl Client {
             }
             Outcome::NeverDue => Err(ClientError::Refused(NEVER_DUE.into())),
             Outcome::BatchEnded => Err(ClientError::Refused(
-                "the batch has ended, and takes no further jobs. To repeat a push, give it an id"
+                "the batch has ended, and takes no further jobs: push them to a new batch. A push counts as a repeat only \
+                 while the queue has or remembers a job with its id"
                     .into(),
             )),
             Outcome::PartsMissing => Err(ClientError::NoQuorum(
