@@ -231,7 +231,9 @@ fn a_follow_up_runs_only_when_its_failed_member_is_done_at_last() {
     let _rows = work(&cluster, &args, Stdio::null());
     until("one has failed", || texts(&cluster, "sums", "failed") == json!(["strict"]));
     until("the other has run", || fs::read_to_string(&done).unwrap() == "lenient\n");
-    assert_eq!(ok(&cluster, "jobs sums --retry failed", "").out, "0 jobs requeued\n");
+    let retried = ok(&cluster, "jobs sums --retry failed", "");
+    assert_eq!(retried.out, "0 jobs requeued\n");
+    assert!(retried.err.contains("spares 1 follow-up"), "{retried:?}");
 
     fs::write(&mended, "").unwrap();
     ok(&cluster, "jobs rows --retry failed", "");

@@ -24,7 +24,9 @@ fn assert_refused<T>(error: Option<&PushError<T>>, words: &str) {
 async fn a_key_that_was_never_set_is_refused() {
     let (_cluster, queue) = start().await;
     let nil_uuid = "00000000-0000-0000-0000-000000000000";
-    for key in ["", " ", "\n", "null", "null\n", "undefined", "None", "[object Object]", nil_uuid] {
+    for key in
+        ["", " ", "\n", "null", "NULL", "null\n", "undefined", "None", "[object Object]", nil_uuid]
+    {
         assert_refused(queue.push(0).unique(key).await.as_ref().err(), "never set");
         assert_refused(queue.push(0).unique(key).replace().await.as_ref().err(), "never set");
     }

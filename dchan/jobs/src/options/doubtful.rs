@@ -5,8 +5,9 @@ use std::time::Duration;
 use dchan_core::JobId;
 
 /// What common languages print for a value that was never set.
-const UNSET_KEYS: [&str; 9] = [
+const UNSET_KEYS: [&str; 10] = [
     "null",
+    "NULL",
     "undefined",
     "None",
     "nil",

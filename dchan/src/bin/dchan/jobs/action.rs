@@ -79,6 +79,9 @@ async fn explain_omissions(
     let has_spared = match change {
         Change::Discard => with_grace(warn_of_running(client, selection.clone(), scan), stop).await,
         Change::RunNow => with_grace(warn_of_scheduled(client, &selection, scan), stop).await,
+        Change::Retry if scan.progress().matched == 0 => {
+            with_grace(warn_of_held_back(client, selection.clone()), stop).await
+        }
         Change::Retry | Change::Cancel => Some(false),
     };
 
@@ -316,6 +319,25 @@ pub(super) async fn warn_of_running(
         warn!(target: TARGET, "the discard spares {}: {remedy}", plural::count(running, "running job"));
     }
     running > 0
+}
+
+/// Says how many failed jobs match although a retry has found none: they are follow-ups of incomplete batches. Returns
+/// whether there are any.
+async fn warn_of_held_back(client: &Client, selection: Selection) -> bool {
+    let mut scan = Scan::new(client, selection.and(Condition::State(JobState::Failed)));
+    while !scan.is_over() {
+        if let Err(error) = scan.count_next().await {
+            warn!(target: TARGET, "it is unknown whether follow-ups match, which a retry spares: {error}");
+            return false;
+        }
+    }
+
+    let held_back = scan.progress().matched as u64;
+    if held_back > 0 {
+        let jobs = plural::count(held_back, "follow-up");
+        warn!(target: TARGET, "the retry spares {jobs} whose batch is incomplete: retry its members, or force it with --retry ID");
+    }
+    held_back > 0
 }
 
 /// Says how many delayed jobs the scan of `--run-now` has left out, because they are no retries. Returns whether there are
