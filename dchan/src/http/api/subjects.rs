@@ -24,8 +24,6 @@ use crate::http::{answers::Answer, connections::Exchange};
 /// How often the names are checked for idle ones.
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Clients do not dispatch an event that has no data.
-
 type AnyValue = WithTextForms<JsonLine>;
 
 /// The names that the API has open. Those for publishing are apart, so that a node without listeners receives nothing.
