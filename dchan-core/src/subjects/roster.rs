@@ -13,6 +13,8 @@ use crate::{NodeId, ReceiverId};
 pub(crate) struct Roster {
     own_node: NodeId,
     publishers: BTreeMap<ReceiverId, Publisher>,
+    /// A publisher has confirmed that it has published before, and the gap for that is not reported yet.
+    owes_gap: bool,
 }
 
 struct Publisher {
@@ -23,7 +25,7 @@ struct Publisher {
 
 impl Roster {
     pub(crate) fn new(own_node: NodeId) -> Self {
-        Self { own_node, publishers: BTreeMap::new() }
+        Self { own_node, publishers: BTreeMap::new(), owes_gap: false }
     }
 
     /// Records the publishers that the view has. Returns whether one has left it unconfirmed, which is a gap.
@@ -63,6 +65,16 @@ impl Roster {
         !before.is_some_and(|before| before.is_confirmed)
     }
 
+    /// Records that a gap is due for a publisher that has just confirmed. Its next message must not overtake that gap.
+    pub(crate) fn owe_gap(&mut self) {
+        self.owes_gap = true;
+    }
+
+    /// Records that the subscriptions have got a gap.
+    pub(crate) fn on_gap_reported(&mut self) {
+        self.owes_gap = false;
+    }
+
     /// Withdraws the confirmation of a publisher, whose lane may have ended.
     pub(crate) fn doubt(&mut self, listing: ReceiverId) {
         if let Some(publisher) = self.publishers.get_mut(&listing) {
@@ -76,7 +88,7 @@ impl Roster {
     }
 
     /// Handles a message that begins a lane, and is not the first that its node has published. Returns whether a gap
-    /// comes before it, because the node has not confirmed. The message then serves as its confirmation.
+    /// comes before it, because one is owed or the node has not confirmed. The message then serves as its confirmation.
     #[must_use]
     pub(super) fn on_late_start(&mut self, node: NodeId) -> bool {
         let mut was_confirmed = node == self.own_node;
@@ -84,12 +96,30 @@ impl Roster {
             was_confirmed |= publisher.node == node && publisher.is_confirmed;
         }
         if was_confirmed {
-            return false;
+            return self.owes_gap;
         }
 
         for publisher in self.publishers.values_mut() {
             publisher.is_confirmed |= publisher.node == node;
         }
         true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_first_message_of_a_publisher_does_not_overtake_the_gap_for_its_earlier_ones() {
+        let node = NodeId(2);
+        let mut roster = Roster::new(NodeId(1));
+        assert!(roster.confirm(ReceiverId { boot: crate::Boot(2), counter: 0 }, node));
+
+        roster.owe_gap();
+        assert!(roster.on_late_start(node));
+
+        roster.on_gap_reported();
+        assert!(!roster.on_late_start(node));
     }
 }

@@ -86,6 +86,7 @@ impl Watch {
             if self.is_gap_due && (is_time || self.greetings.is_empty()) {
                 self.is_gap_due = false;
                 self.table.report_gap();
+                self.table.roster.lock().on_gap_reported();
             }
         }
     }
@@ -93,8 +94,11 @@ impl Watch {
     fn on_reply(&mut self, &Reply { listing, node, lanes }: &Reply) {
         self.greeted.remove(&listing);
         if let Some(lanes) = lanes {
-            let is_news = self.table.roster.lock().confirm(listing, node);
-            self.is_gap_due |= is_news && lanes == LanesAnswered::Later;
+            let mut roster = self.table.roster.lock();
+            if roster.confirm(listing, node) && lanes == LanesAnswered::Later {
+                roster.owe_gap();
+                self.is_gap_due = true;
+            }
         }
     }
 
