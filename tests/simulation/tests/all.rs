@@ -9,10 +9,12 @@ use dchan_simulation::{
 
 // The seeds of the first two scenarios are chosen so that most goals of the coverage are reached by two of them. From 2000
 // on, plans have subjects and all kinds of leases.
-const MIXED_SEEDS: [u64; 12] =
-    [2000, 2003, 2006, 2007, 2009, 2015, 2026, 2030, 2038, 2039, 2045, 2048];
-const REPLICATED_SEEDS: [u64; 14] =
-    [3006, 3018, 3021, 3023, 3026, 3030, 3031, 3032, 3033, 3037, 3042, 3044, 3045, 3046];
+const MIXED_SEEDS: [u64; 18] = [
+    2000, 2003, 2006, 2007, 2009, 2015, 2026, 2030, 2038, 2039, 2045, 2048, 8_102_009, 8_102_013,
+    8_102_033, 8_102_081, 8_102_101, 8_102_164,
+];
+const REPLICATED_SEEDS: [u64; 15] =
+    [3006, 3018, 3021, 3023, 3026, 3030, 3031, 3032, 3033, 3037, 3042, 3044, 3045, 3046, 8_110_249];
 const OPERATOR_SEEDS: Range<u64> = 10_000..10_008;
 const RESTORE_SEEDS: Range<u64> = 8..16;
 const MOVE_SEEDS: Range<u64> = 2001..2006;

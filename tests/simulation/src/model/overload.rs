@@ -89,6 +89,19 @@ pub(super) fn may_have_large_backlog(run: &Run<'_>, period: &Range<Duration>) ->
     run.plan.has_overload && waiting.count() * MEMORY_OF_JOB > MEMORY_FOR_QUEUES / 16
 }
 
+/// Whether a refusal shows that all memory is taken, and an eighth of it by the small queues, which are then refused too.
+pub(super) fn are_small_queues_full(why: &str) -> bool {
+    let bytes_after = |words: &str| {
+        let (number, _) = why.split_once(words)?.1.split_once(" KiB")?;
+        Some(number.parse::<usize>().ok()? << 10)
+    };
+    let (Some(all), Some(large)) = (bytes_after("queues take "), bytes_after("\"runaway\" holds "))
+    else {
+        return false;
+    };
+    all >= MEMORY_FOR_QUEUES && all - large >= MEMORY_FOR_QUEUES / 8
+}
+
 /// Returns the most memory that the running jobs of other queues can take at this time (`docs/jobs.md#large-jobs`).
 fn largest_contents(run: &Run<'_>, at: Duration) -> usize {
     let mut all = 0;

@@ -12,7 +12,7 @@ use std::{collections::BTreeSet, ops::Range, time::Duration};
 use self::queue::{Job, Queue};
 use super::{
     Run, Verdict,
-    overload::may_have_large_backlog,
+    overload::{are_small_queues_full, may_have_large_backlog},
     require,
     timeline::{FOREVER, RECOVERY, TRANSIT, meet},
 };
@@ -218,7 +218,8 @@ pub(super) fn may_be_full(run: &Run<'_>, period: &Period, why: &str) -> bool {
     // A snapshot needs room for all jobs once more.
     let may_lack_snapshot = why.contains("for a snapshot")
         && run.facts.bytes_pushed(period.end) > Machine::DISK_BYTES / 3;
-    let may_lack_memory = why.contains("--max-memory") && may_have_large_backlog(run, period);
+    let may_lack_memory = why.contains("--max-memory")
+        && (may_have_large_backlog(run, period) || are_small_queues_full(why));
     !low.is_empty() || may_lack_snapshot || may_lack_memory || !run.timeline.is_timed()
 }
 
