@@ -91,9 +91,22 @@ fn totals(run: &Run<'_>) -> Verdict {
 
 /// Whether the sending process has ended without delivering what it had accepted.
 fn has_lost_sender(run: &Run<'_>, message: &Message<'_>) -> bool {
-    run.timeline
-        .ending(message.process)
-        .is_some_and(|(_, how)| how != Ending::ShutDown { is_clean: true })
+    run.timeline.ending(message.process).is_some_and(|(_, how)| {
+        how != Ending::ShutDown { is_clean: true }
+            || has_learned_of_loss_in_shutdown(run, message.process)
+    })
+}
+
+/// Whether a flush or a receipt has reported a loss during the shutdown of this process, which then succeeds all the same.
+fn has_learned_of_loss_in_shutdown(run: &Run<'_>, process: ProcessId) -> bool {
+    let own = run.history.iter().filter(|entry| entry.process == Some(process));
+    own.skip_while(|entry| !matches!(entry.event, Event::ShuttingDown(_)))
+        .any(|entry| {
+            matches!(
+                entry.event,
+                Event::Flushed(_, 1..) | Event::Receipt(_, Err(ReceiptError::NoReceiver))
+            )
+        })
 }
 
 fn may_be_unknown(run: &Run<'_>, message: &Message<'_>, until: Duration) -> bool {
