@@ -125,6 +125,12 @@ fn find_shell_caller(words: &[OsString]) -> Option<&'static str> {
     let (index, args) = find_first_of(words, &names)?;
     let caller = SHELL_CALLERS[index];
 
+    // `./script` is the user's own program.
+    let path = &words[words.len() - args.len() - 1];
+    if path.as_encoded_bytes().starts_with(b".") {
+        return None;
+    }
+
     let mut args = args.iter();
     let mut operands = 0;
     // One operand may come before the script: the file of flock, or the user of su. A second operand is a command, and a
