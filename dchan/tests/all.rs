@@ -5,7 +5,6 @@
 #![allow(clippy::unwrap_used, clippy::print_stderr)]
 
 mod api;
-mod cli;
 mod defaults;
 mod http;
 #[cfg(unix)]
