@@ -13,10 +13,7 @@ fn main() {
     // Otherwise each commit would compile this package and all tests again.
     let is_optimised = env::var("PROFILE").is_ok_and(|profile| profile == "release");
     let package = Path::new(env!("CARGO_MANIFEST_DIR"));
-    if is_optimised
-        && env::var_os("CARGO_FEATURE_CLI").is_some()
-        && let Some(commit) = Commit::of(package)
-    {
+    if is_optimised && let Some(commit) = Commit::of(package) {
         version += &format!(" ({})", &commit.id[..12]);
         for path in commit.read_from {
             println!("cargo::rerun-if-changed={}", path.display());
@@ -37,7 +34,8 @@ pub(crate) struct Commit {
 impl Commit {
     /// Finds the commit of the package in a directory. `None` if it is neither packaged by cargo nor in a repository.
     pub(crate) fn of(package: &Path) -> Option<Self> {
-        Self::of_archive(package).or_else(|| Self::of_repository(package.parent()?))
+        // In the repository, the package is `dchan/cli`.
+        Self::of_archive(package).or_else(|| Self::of_repository(package.parent()?.parent()?))
     }
 
     fn new(id: &str, read_from: impl Into<Vec<PathBuf>>) -> Option<Self> {

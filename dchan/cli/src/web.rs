@@ -3,7 +3,7 @@
 use std::net::{Ipv4Addr, SocketAddr};
 
 use anyhow::anyhow;
-use tokio_rustls::rustls::crypto::ring;
+use rustls::crypto::ring;
 
 use crate::{
     args::{WebArgs, variable},
