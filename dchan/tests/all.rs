@@ -1,4 +1,4 @@
-//! The tests of the library and the command line, in one executable.
+//! The tests of the library, in one executable.
 //!
 //! Cargo links each test executable separately and runs them one after another. In one executable, tests that wait for
 //! timeouts overlap with tests that need the CPU. `traces` is separate because tracing, once used, is on for the process.

@@ -3,21 +3,13 @@
 use std::time::Duration;
 
 use dchan::{Outbox, testing::Cluster};
-use tokio_postgres::Client;
 
 use super::{
-    commands::Commands, ids, insert, servers::Postgres, start_node, until_left, until_true,
+    ids, insert,
+    servers::Postgres,
+    shared::table::{IS_PUSHING, add_column},
+    start_node, until_left, until_true,
 };
-
-/// The relay has locked a row, and waits for the founders.
-const IS_PUSHING: &str = "EXISTS (SELECT FROM pg_locks JOIN pg_stat_activity USING (pid)
-    WHERE mode = 'RowShareLock' AND relation = 'dchan_outbox'::regclass AND clock_timestamp() - xact_start > '300 ms')";
-
-async fn add_column(database: &Client, lock_timeout: &str) {
-    let migration =
-        format!("SET lock_timeout = '{lock_timeout}'; ALTER TABLE dchan_outbox ADD tenant text");
-    database.batch_execute(&migration).await.unwrap();
-}
 
 #[tokio::test]
 async fn a_migration_that_strengthens_its_lock_meets_no_deadlock() {
@@ -64,27 +56,6 @@ async fn a_relay_that_waits_for_the_founders_lets_a_migration_pass() {
     cluster.heal_all();
     until_left(&database, 0).await;
     assert_eq!(ids(&cluster.node(0), "q").await, [1, 2, 3, 4]);
-}
-
-#[tokio::test]
-async fn a_frozen_relay_loses_its_locks_within_seconds() {
-    let Some((server, database)) = Postgres::start().await else {
-        return;
-    };
-    let mut commands = Commands::start();
-    let relay = commands.relay(&server.url(), &[]);
-    insert(&database, "queue", "q", 1, 1).await;
-    until_left(&database, 0).await;
-
-    commands.founder.signal("-STOP");
-    insert(&database, "queue", "q", 2, 2).await;
-    until_true(&database, IS_PUSHING).await;
-    relay.signal("-STOP");
-    commands.founder.signal("-CONT");
-    add_column(&database, "15s").await;
-
-    relay.signal("-CONT");
-    until_left(&database, 0).await;
 }
 
 #[tokio::test]

@@ -1,13 +1,9 @@
 //! Whatever stops rows is shown, with its real cause.
 
-use std::fs;
-
 use dchan::Outbox;
 
 use super::{
-    WAIT, assert_fault,
-    commands::Commands,
-    ids, insert, metrics,
+    WAIT, assert_fault, ids, insert, metrics,
     servers::{PASSWORD, Postgres},
     start_node, trouble, until_left, until_true,
 };
@@ -111,39 +107,4 @@ async fn a_fault_has_all_that_the_database_has_said() {
     let read_only = "ALTER ROLE shop SET default_transaction_read_only = on";
     database.batch_execute(read_only).await.unwrap();
     assert_fault(&node, node.outbox(server.url()), "`default_transaction_read_only` is on").await;
-}
-
-#[tokio::test]
-async fn the_log_never_ends_with_good_news_while_the_relay_is_stopped() {
-    let Some((server, database)) = Postgres::start().await else {
-        return;
-    };
-    let mut commands = Commands::start();
-    // With `prefer`, each attempt would log in twice.
-    let relay = commands.relay(&format!("{}?sslmode=disable", server.url()), &[]);
-
-    // That is more often than the log takes lines of one kind.
-    for round in 1..=7 {
-        insert(&database, "queue", "q", round, round).await;
-        until_left(&database, 0).await;
-        until_true(
-            &database,
-            "EXISTS (SELECT FROM pg_stat_activity WHERE usename = 'shop' AND state = 'idle')",
-        )
-        .await;
-        if round == 7 {
-            database.batch_execute("ALTER ROLE shop NOLOGIN").await.unwrap();
-        }
-        server.disconnect("shop").await;
-    }
-
-    // By its second login, the relay has had its chance to log the first.
-    let refusal = "is not permitted to log in";
-    let server_log = || fs::read_to_string(server.path("postgres.log")).unwrap();
-    WAIT.until("two logins have failed", || server_log().matches(refusal).count() >= 2)
-        .await;
-
-    let log = relay.stderr();
-    assert!(log.contains("terminating connection due to administrator command"), "{log}");
-    assert!(log.rfind("the relay goes on") < log.rfind(refusal), "{log}");
 }

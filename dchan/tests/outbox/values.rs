@@ -6,12 +6,7 @@ use dchan::JobState;
 use dchan_test_support::soon;
 use tokio_postgres::Client;
 
-use super::{
-    commands::{Commands, until_logged},
-    ids, insert, metrics,
-    servers::Postgres,
-    start_node, trouble, until_left,
-};
+use super::{ids, insert, metrics, servers::Postgres, start_node, trouble, until_left};
 
 /// Inserts the numbers up to 20 as a Go program does that sets only the job and where it goes.
 async fn insert_with_zeros(database: &Client, queue: &str, topic: &str, error: Option<&str>) {
@@ -81,26 +76,6 @@ async fn rows_get_their_ids_through_a_view() {
     tokio::spawn(node.outbox(server.admin_url()).table("renamed").run());
     until_left(&database, 0).await;
     assert_eq!(ids(&node, "q").await.len(), 20);
-}
-
-#[tokio::test]
-async fn the_log_tells_of_rounded_numbers_and_of_rows_that_add_no_job() {
-    let Some((server, database)) = Postgres::start().await else {
-        return;
-    };
-    let rows = "INSERT INTO dchan_outbox (queue, job, id, unique_key) VALUES
-         ('q', '[1234567890.12345678]', repeat('1', 32)::uuid, 'key'),
-         ('q', '2', repeat('1', 32)::uuid, NULL),
-         ('q', '3', DEFAULT, 'key')";
-    database.batch_execute(rows).await.unwrap();
-
-    let mut commands = Commands::start();
-    let relay = commands.relay(&server.url(), &[]);
-
-    for expected in ["were rounded", "their `id` was taken", "their `unique_key` or `id` was taken"]
-    {
-        until_logged(&relay, expected).await;
-    }
 }
 
 #[tokio::test]

@@ -9,7 +9,7 @@ use std::{
 use dchan::JobId;
 use serde_json::{Value, json};
 
-use crate::cli::{
+use crate::{
     process::{Cluster, PATIENCE, free_addresses, until},
     replicated::{Ended, each, json, leader, ok, one, run, three, work},
 };

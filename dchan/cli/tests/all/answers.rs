@@ -4,7 +4,7 @@ use std::process::Stdio;
 
 use serde_json::json;
 
-use crate::cli::{
+use crate::{
     calls::{call, serve},
     process::{Cluster, until},
     replicated::{self, each, json, ok, one},

@@ -9,7 +9,7 @@ use std::{
 
 use serde_json::{Map, Value, json};
 
-use crate::cli::{
+use crate::{
     process::{Cluster, Process},
     replicated::{each, json, ok, one, run},
 };

@@ -5,7 +5,7 @@ use std::{
     process::Stdio,
 };
 
-use crate::cli::process::Cluster;
+use crate::process::Cluster;
 
 /// All bytes, those included that end messages elsewhere.
 fn bytes(len: usize) -> Vec<u8> {

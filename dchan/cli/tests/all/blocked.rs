@@ -6,7 +6,7 @@ use std::{
     process::Stdio,
 };
 
-use crate::cli::{
+use crate::{
     process::{Cluster, Process, until},
     work::{first_line, send},
 };

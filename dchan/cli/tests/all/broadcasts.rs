@@ -2,7 +2,7 @@
 
 use std::{fs, io::Write, process::Stdio};
 
-use crate::cli::{
+use crate::{
     process::{Cluster, until},
     work::{send, work_script},
 };

@@ -12,7 +12,7 @@ use std::{
 use rustix::process::test_kill_process;
 use tokio::time::Instant;
 
-use crate::cli::process::{Cluster, Process, free_addresses, parse_pid, until};
+use crate::process::{Cluster, Process, free_addresses, parse_pid, until};
 
 /// Starts a server, which leads a group of processes as it would in a shell.
 pub(crate) fn serve(cluster: &Cluster, options: &[&str], command: &[&str]) -> Process {

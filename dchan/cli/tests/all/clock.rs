@@ -15,7 +15,7 @@ use std::{
 
 use dchan_test_support::not_tested;
 
-use crate::cli::process::{Cluster, Process, until};
+use crate::process::{Cluster, Process, until};
 
 const HOUR: i64 = 3600;
 

@@ -10,7 +10,7 @@ use std::{
 use rustix::process::{Signal, kill_process};
 use tokio::time::Instant;
 
-use crate::cli::{
+use crate::{
     calls::{call, has_ended, serve_script},
     process::{Cluster, Process, free_addresses, parse_pid, until},
     work::{first_line, send, work_script},

@@ -7,7 +7,7 @@ use std::{
     process::{Command, Stdio},
 };
 
-use crate::cli::{
+use crate::{
     process::{Cluster, program},
     replicated::json,
 };

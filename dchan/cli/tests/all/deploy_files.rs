@@ -1,13 +1,13 @@
 //! What the files for deploying promise, and their validators do not check.
 
-use crate::cli::process::{Cluster, is_sighup_ignored};
+use crate::process::{Cluster, is_sighup_ignored};
 
-const DOCKERFILE: &str = include_str!("../../../Dockerfile");
-const UNIT: &str = include_str!("../../../docs/deploy/dchan.service");
+const DOCKERFILE: &str = include_str!("../../../../Dockerfile");
+const UNIT: &str = include_str!("../../../../docs/deploy/dchan.service");
 const MANIFESTS: [&str; 3] = [
-    include_str!("../../../docs/deploy/api.yaml"),
-    include_str!("../../../docs/deploy/founders.yaml"),
-    include_str!("../../../docs/deploy/workers.yaml"),
+    include_str!("../../../../docs/deploy/api.yaml"),
+    include_str!("../../../../docs/deploy/founders.yaml"),
+    include_str!("../../../../docs/deploy/workers.yaml"),
 ];
 
 /// Returns whether systemd restarts the unit after this exit code, by the table in `systemd.service(5)`.

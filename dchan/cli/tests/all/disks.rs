@@ -10,7 +10,7 @@ use std::{
 
 use dchan_test_support::not_tested;
 
-use crate::cli::process::{Cluster, Process, free_addresses, until};
+use crate::process::{Cluster, Process, free_addresses, until};
 
 /// A command that runs where something else is mounted at a path, which nobody else sees.
 fn mounted(apart: &str, how: &str, at: &Path, args: &[String]) -> Command {

@@ -9,7 +9,7 @@ use std::{
 
 use dchan::Node;
 
-use crate::cli::process::{Cluster, until};
+use crate::process::{Cluster, until};
 
 #[test]
 fn a_receiver_ends_after_its_last_sender() {

@@ -5,7 +5,7 @@ use std::{fs, process::Stdio};
 use dchan::JobId;
 use serde_json::{Value, json};
 
-use crate::cli::{
+use crate::{
     calls::serve_script,
     process::{Cluster, until},
     replicated::{json, ok, one, work},

@@ -10,7 +10,7 @@ use std::{
 
 use sha2::{Digest, Sha256};
 
-use crate::cli::process::{Cluster, until};
+use crate::process::{Cluster, until};
 
 fn line(number: u64) -> String {
     format!("{number} {}", "x".repeat((number * 7919 % 190) as usize))

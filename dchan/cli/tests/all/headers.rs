@@ -2,7 +2,7 @@
 
 use std::{fs, process::Stdio};
 
-use crate::cli::{
+use crate::{
     process::Cluster,
     work::{first_line, send, work_script},
 };

@@ -6,7 +6,7 @@ use std::{
     process::{Command, Stdio},
 };
 
-use crate::cli::process::{Cluster, until};
+use crate::process::{Cluster, until};
 
 /// A command that runs in the directory of the cluster.
 fn dchan(cluster: &Cluster, line: &str) -> Command {

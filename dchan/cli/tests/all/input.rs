@@ -5,7 +5,7 @@ use std::{
     process::Stdio,
 };
 
-use crate::cli::{
+use crate::{
     calls::{call, serve_script},
     process::Cluster,
 };

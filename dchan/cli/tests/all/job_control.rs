@@ -4,7 +4,7 @@ use std::{fs, process::Stdio};
 
 use serde_json::json;
 
-use crate::cli::{
+use crate::{
     process::until,
     replicated::{each, json, ok, one, run, work},
 };

@@ -11,7 +11,7 @@ use std::{
 use dchan::{Node, Receiver, Worker};
 use serde::{Deserialize, Serialize};
 
-use crate::cli::{
+use crate::{
     calls::{call, serve_script},
     process::{Cluster, Process, soon},
     work::{first_line, send, work_script},

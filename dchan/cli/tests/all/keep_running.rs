@@ -6,7 +6,7 @@ use dchan::{Client, Node};
 use futures::future::join_all;
 use serde_json::json;
 
-use crate::cli::{
+use crate::{
     calls::{call, serve, serve_script_once},
     process::{Cluster, Process, free_addresses, until},
     replicated::{each, json, ok, one, run, work},

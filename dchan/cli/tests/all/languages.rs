@@ -15,13 +15,13 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use uuid::Uuid;
 
-use crate::cli::{
+use crate::{
     process::{Cluster, PATIENCE, Process, free_addresses, until},
     replicated::{Ended, each, json, ok, one, run, work},
 };
 
-const EXAMPLES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/examples/languages");
-const TRIALS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cli/languages");
+const EXAMPLES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../examples/languages");
+const TRIALS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/all/languages");
 const TOKEN: &str = "0123456789abcdef";
 
 /// Starts a worker of `greetings` that serves the API, and returns it with the API's URL.

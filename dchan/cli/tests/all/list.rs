@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, fs, fs::File, process::Stdio};
 
 use serde::Deserialize;
 
-use crate::cli::process::{Cluster, until};
+use crate::process::{Cluster, until};
 
 #[derive(Debug, Deserialize)]
 struct Listed {

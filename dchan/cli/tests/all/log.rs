@@ -2,7 +2,7 @@
 
 use std::process::Stdio;
 
-use crate::cli::{
+use crate::{
     calls::{call, serve_script},
     process::{Cluster, Process, until},
     work::{send, work_script},

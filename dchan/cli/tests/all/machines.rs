@@ -14,7 +14,7 @@ use std::{
 use dchan_test_support::not_tested;
 use serde_json::json;
 
-use crate::cli::{
+use crate::{
     clock::{compile_library, library},
     process::{Cluster, Process, free_addresses, until},
     replicated::{json, ok, run, work},

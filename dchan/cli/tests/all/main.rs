@@ -2,6 +2,7 @@
 //!
 //! A module needs Unix if it sends signals, runs a shell, `dchan work` or `dchan serve`, or expects the system's words
 //! for an error. It needs Linux for `/proc`, `LD_PRELOAD` or a terminal.
+#![allow(clippy::unwrap_used, clippy::print_stderr)]
 
 #[cfg(unix)]
 mod accidents;

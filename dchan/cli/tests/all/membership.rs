@@ -2,7 +2,7 @@
 
 use std::{fs, path::Path, process::Stdio, time::Duration};
 
-use crate::cli::process::{Cluster, Process, free_addresses, program};
+use crate::process::{Cluster, Process, free_addresses, program};
 use tokio::time::Instant;
 
 /// What a process has said at *warn* or above.

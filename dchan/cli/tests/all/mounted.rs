@@ -1,6 +1,6 @@
 //! The example `mounted`, with a process for each instance, beside a founder with a port of its own.
 
-#[path = "../../examples/mounted.rs"]
+#[path = "../../../examples/mounted.rs"]
 #[allow(dead_code, reason = "`main` is for those who run it by hand")]
 mod example;
 
@@ -19,7 +19,7 @@ use tonic_health::pb::{
 };
 use tonic_prost::ProstCodec;
 
-use crate::cli::{
+use crate::{
     certs::Authority,
     process::{Cluster, Process, until},
 };
@@ -47,7 +47,7 @@ fn start_instance(cluster: &Cluster, authority: &Authority, at: usize) -> Proces
     arguments.extend(cluster.founders.clone());
 
     let mut command = Command::new(std::env::current_exe().unwrap());
-    command.args(["cli::mounted::instance", "--exact", "--ignored", "--nocapture"]);
+    command.args(["mounted::instance", "--exact", "--ignored", "--nocapture"]);
     command.env(ARGUMENTS, arguments.join("\n"));
     let output = File::create(cluster.path(&format!("output-{at}"))).unwrap();
     cluster.spawn_with(&mut command, Stdio::null(), output.into())

@@ -7,7 +7,7 @@ use std::{
 
 use dchan_test_support::left_out_for_few_files;
 
-use crate::cli::{
+use crate::{
     process::{Cluster, Process},
     work::{first_line, send},
 };

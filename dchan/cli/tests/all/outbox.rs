@@ -1,19 +1,26 @@
 //! `dchan outbox`.
 
+mod commands;
+mod libpq;
+mod log;
+#[path = "../../../tests/outbox/shared/mod.rs"]
+#[allow(dead_code, reason = "the tests of the library use the rest")]
+mod shared;
+
 use std::{net::TcpListener, process::Stdio};
 
 use dchan::Outbox;
 
-use crate::{
-    cli::{
-        process::until,
-        replicated::{json, ok, one, run},
-    },
-    outbox::{
-        insert,
+use self::{
+    commands::Commands,
+    shared::{
         servers::{PASSWORD, Postgres},
-        until_left,
+        table::{IS_PUSHING, add_column, insert, until_left, until_true},
     },
+};
+use crate::{
+    process::until,
+    replicated::{json, ok, one, run},
 };
 
 #[tokio::test]
@@ -52,6 +59,27 @@ async fn a_relay_that_is_killed_between_its_push_and_its_deletion_adds_no_job_tw
     second.ends_with(0);
 }
 
+#[tokio::test]
+async fn a_frozen_relay_loses_its_locks_within_seconds() {
+    let Some((server, database)) = Postgres::start().await else {
+        return;
+    };
+    let mut commands = Commands::start();
+    let relay = commands.relay(&server.url(), &[]);
+    insert(&database, "queue", "q", 1, 1).await;
+    until_left(&database, 0).await;
+
+    commands.founder.signal("-STOP");
+    insert(&database, "queue", "q", 2, 2).await;
+    until_true(&database, IS_PUSHING).await;
+    relay.signal("-STOP");
+    commands.founder.signal("-CONT");
+    add_column(&database, "15s").await;
+
+    relay.signal("-CONT");
+    until_left(&database, 0).await;
+}
+
 #[test]
 fn a_relay_is_ready_and_stops_although_its_database_never_answers() {
     let (cluster, _node) = one();
@@ -68,7 +96,7 @@ fn a_relay_is_ready_and_stops_although_its_database_never_answers() {
 
 #[test]
 fn the_schema_and_wrong_options_need_no_cluster() {
-    let cluster = crate::cli::process::Cluster::of::<1>();
+    let cluster = crate::process::Cluster::of::<1>();
     assert_eq!(ok(&cluster, "outbox --schema --table a.b", "").out, Outbox::schema("a.b").unwrap());
 
     for (args, expected) in [

@@ -9,7 +9,7 @@ use std::{
     time::SystemTime,
 };
 
-use crate::cli::{
+use crate::{
     process::{Cluster, Process},
     replicated::{ok, one},
 };

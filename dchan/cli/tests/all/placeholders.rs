@@ -2,7 +2,7 @@
 
 use std::{fs, process::Stdio};
 
-use crate::cli::{
+use crate::{
     process::{Cluster, until},
     replicated::{each, json, ok, one, run, work},
 };

@@ -264,7 +264,7 @@ impl Cluster {
 #[test]
 #[should_panic = "peer down"]
 fn a_logged_violation_of_the_protocol_fails_a_test() {
-    assert!(include_str!("../../../dchan-core/src/link/error.rs").contains(VIOLATION));
+    assert!(include_str!("../../../../dchan-core/src/link/error.rs").contains(VIOLATION));
     let cluster = Cluster::of::<1>();
     fs::write(cluster.path("log"), format!("WARN peer down error={VIOLATION}\n")).unwrap();
     drop(Process::start(

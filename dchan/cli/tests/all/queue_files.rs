@@ -6,7 +6,7 @@ use std::{
     process::Stdio,
 };
 
-use crate::cli::process::{Cluster, Process, program};
+use crate::process::{Cluster, Process, program};
 
 /// The only founder of a cluster, which keeps its queues in `data`.
 fn founder(cluster: &Cluster, data: &Path) -> Process {
@@ -76,7 +76,7 @@ mod small_disk {
     use dchan_test_support::{Wait, not_tested};
 
     use super::*;
-    use crate::cli::process::until;
+    use crate::process::until;
 
     /// A disk of so many MiB, which exists as long as the process. `None` if this user may not mount.
     fn mount(at: &Path, size: u32) -> Option<(Process, PathBuf)> {

@@ -2,7 +2,7 @@
 
 use std::{fs, io::Write, process::Stdio};
 
-use crate::cli::{
+use crate::{
     process::{Cluster, soon, until},
     replicated::run,
     work::{first_line, work_script},

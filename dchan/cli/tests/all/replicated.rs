@@ -9,7 +9,7 @@ use std::{
 
 use serde_json::{Value, json};
 
-use crate::cli::process::{Cluster, Process, until};
+use crate::process::{Cluster, Process, until};
 
 /// What a command has printed.
 #[derive(Debug)]

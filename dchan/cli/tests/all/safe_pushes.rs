@@ -5,7 +5,7 @@ use std::{fs, process::Stdio};
 use dchan::JobId;
 use serde_json::{Value, json};
 
-use crate::cli::{
+use crate::{
     process::{Cluster, until},
     replicated::{Ended, each, json, ok, one, run, work},
 };

@@ -5,7 +5,7 @@ use std::fs;
 use base64::{Engine, prelude::BASE64_STANDARD};
 use dchan::tls::{Authority, Tls};
 
-use crate::cli::process::{Cluster, program};
+use crate::process::{Cluster, program};
 
 /// Fails if the text has a part of the key: as it is, as a list of bytes, or encoded once more.
 #[track_caller]

@@ -2,7 +2,7 @@
 
 use std::process::{Command, Stdio};
 
-use crate::cli::{
+use crate::{
     certs::Authority,
     files::through_three_processes,
     process::{Cluster, until},

@@ -8,7 +8,7 @@ use std::{
 use dchan::{Job, JobId, Node};
 use serde_json::{Value, json};
 
-use crate::cli::{
+use crate::{
     process::{Cluster, until},
     replicated::{Ended, each, json, ok, one, run, work},
 };

@@ -8,7 +8,7 @@ use std::{
 use dchan_test_support::not_tested;
 use serde_json::Value;
 
-use crate::cli::process::{Cluster, Process, until};
+use crate::process::{Cluster, Process, until};
 
 /// The addresses of the two hosts. Their network has no way out, and all its ports are free.
 const IPS: [&str; 2] = ["10.9.0.1", "10.9.0.2"];

@@ -6,7 +6,7 @@ use std::{
     process::{Command, Stdio},
 };
 
-use crate::cli::process::{Cluster, Process, free_addresses, program, until};
+use crate::process::{Cluster, Process, free_addresses, program, until};
 
 fn numbers(count: u32) -> String {
     (0..count).map(|number| format!("{number}\n")).collect()
@@ -175,7 +175,7 @@ fn an_interrupted_sender_says_what_became_of_its_lines() {
 #[cfg(target_os = "linux")]
 #[test]
 fn a_sender_whose_terminal_closes_says_what_became_of_its_lines() {
-    if crate::cli::process::is_sighup_ignored() {
+    if crate::process::is_sighup_ignored() {
         return dchan_test_support::not_tested("SIGHUP is ignored here");
     }
     let cluster = Cluster::start();
@@ -227,7 +227,7 @@ fn a_sender_without_a_receiver_waits_until_it_is_interrupted() {
 #[test]
 fn a_node_that_waits_for_the_cluster_can_be_interrupted() {
     let cluster = Cluster::start();
-    let nobody = crate::cli::process::free_addresses::<1>().remove(0);
+    let nobody = crate::process::free_addresses::<1>().remove(0);
     let mut command = cluster.program();
     command.args(["node", "-v", "--listen", "127.0.0.1:0", "--peers", &nobody]);
     let mut node = cluster.spawn(&mut command);

@@ -9,7 +9,7 @@ use std::{
 
 use serde_json::{Value, json};
 
-use crate::cli::process::Cluster;
+use crate::process::Cluster;
 
 /// What a job's line has only at the moment of its export.
 const TIMES: [&str; 2] = ["due_in_ms", "expires_in_ms"];
@@ -91,7 +91,7 @@ fn copies_are_exported_unless_they_were_taken_over() {
 
 fn recorded(path: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR"))
-        .join("../tests/stored/directories")
+        .join("../../tests/stored/directories")
         .join(path)
 }
 

@@ -6,7 +6,7 @@ use std::{
     process::Stdio,
 };
 
-use crate::cli::process::{Cluster, Process, until};
+use crate::process::{Cluster, Process, until};
 
 /// Starts a publisher of these lines.
 fn publish(cluster: &Cluster, subject: &str, more: &[&str], lines: &str) -> Process {

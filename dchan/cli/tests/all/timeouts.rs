@@ -2,7 +2,7 @@
 
 use std::{net::TcpListener, process::Stdio};
 
-use crate::cli::{
+use crate::{
     process::{Cluster, free_addresses},
     replicated::{ok, one, run},
 };

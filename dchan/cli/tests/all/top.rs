@@ -7,7 +7,7 @@ use std::{
 
 use serde_json::Value;
 
-use crate::cli::process::{Cluster, Process, until};
+use crate::process::{Cluster, Process, until};
 
 /// What `dchan top` writes to a file, when it ends with that code.
 fn top(cluster: &Cluster, more: &[&str], code: i32) -> String {
@@ -90,7 +90,7 @@ fn on_terminal(cluster: &Cluster, end: &[u8]) -> Option<String> {
 
     use rustix::process::{Signal, kill_process};
 
-    use crate::cli::process::parse_pid;
+    use crate::process::parse_pid;
 
     let founder = &cluster.founder;
     let id = cluster.path("id");

@@ -8,7 +8,7 @@ use std::{
 use dchan::JobId;
 use serde_json::{Value, json};
 
-use crate::cli::{
+use crate::{
     process::until,
     replicated::{Ended, each, json, leader, ok, one, run, three, work},
 };

@@ -2,7 +2,7 @@
 
 use std::process::Output;
 
-use crate::cli::process::program;
+use crate::process::program;
 
 fn dchan(args: &[&str]) -> Output {
     program(&std::env::temp_dir()).args(args).output().unwrap()

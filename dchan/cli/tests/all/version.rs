@@ -2,7 +2,7 @@
 
 use std::{fs, path::Path};
 
-use crate::cli::process::program;
+use crate::process::program;
 
 #[path = "../../build.rs"]
 #[expect(dead_code, reason = "only cargo runs its main function")]
@@ -31,7 +31,7 @@ fn the_version_is_that_of_the_package() {
 #[test]
 fn a_package_knows_its_commit_with_and_without_a_repository() {
     let dir = tempfile::tempdir().unwrap();
-    let (git, package) = (dir.path().join(".git"), dir.path().join("dchan"));
+    let (git, package) = (dir.path().join(".git"), dir.path().join("dchan/cli"));
     assert_eq!(commit_of(&package), None);
     write(&git.join("HEAD"), &format!("{ONE}\n"));
     assert_eq!(commit_of(&package).as_deref(), Some(ONE));
@@ -49,11 +49,11 @@ fn a_package_knows_its_commit_with_and_without_a_repository() {
     write(&worktree.join(".git"), &format!("gitdir: {}\n", git.join("worktrees/one").display()));
     write(&git.join("worktrees/one/commondir"), "../..\n");
     write(&git.join("worktrees/one/HEAD"), "ref: refs/heads/a/main\n");
-    assert_eq!(commit_of(&worktree.join("dchan")).as_deref(), Some(TWO));
+    assert_eq!(commit_of(&worktree.join("dchan/cli")).as_deref(), Some(TWO));
 
     // Unpacked in somebody else's repository.
     let info = format!(
-        "{{\n  \"git\": {{\n    \"sha1\": \"{ONE}\"\n  }},\n  \"path_in_vcs\": \"dchan\"\n}}"
+        "{{\n  \"git\": {{\n    \"sha1\": \"{ONE}\"\n  }},\n  \"path_in_vcs\": \"dchan/cli\"\n}}"
     );
     write(&package.join(".cargo_vcs_info.json"), &info);
     assert_eq!(commit_of(&package).as_deref(), Some(ONE));

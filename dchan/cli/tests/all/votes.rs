@@ -9,7 +9,7 @@ use std::{
 
 use dchan::core::internal::environment::wall_clock;
 
-use crate::cli::{
+use crate::{
     process::{Cluster, Process, until},
     replicated::ok,
 };

@@ -7,7 +7,7 @@ use std::{
 
 use serde_json::json;
 
-use crate::cli::{
+use crate::{
     process::{Cluster, Process, until},
     replicated::{each, json, ok, one, run, work},
 };

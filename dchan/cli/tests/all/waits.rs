@@ -2,7 +2,7 @@
 
 use std::{io::Write, process::Stdio, time::Duration};
 
-use crate::cli::process::{Cluster, Process, free_addresses, until};
+use crate::process::{Cluster, Process, free_addresses, until};
 
 /// The lines that have a part of this in them.
 fn count(process: &Process, part: &str) -> usize {

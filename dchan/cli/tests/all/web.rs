@@ -11,7 +11,7 @@ use std::{
 use serde_json::Value;
 use tokio::time::Instant;
 
-use crate::cli::{
+use crate::{
     certs::Authority,
     process::{Cluster, PATIENCE, free_addresses, until},
     replicated::{ok, work},

@@ -11,7 +11,7 @@ use std::{
 use dchan_test_support::not_tested;
 use tokio::time::Instant;
 
-use crate::cli::{
+use crate::{
     process::{Cluster, Process, free_addresses, until},
     replicated,
 };

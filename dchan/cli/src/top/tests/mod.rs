@@ -28,7 +28,8 @@ fn news(snapshot: Snapshot) -> TimedSnapshot {
 
 /// A cluster with troubles.
 fn snapshot() -> Snapshot {
-    serde_json::from_str(include_str!("../../../../../tests/overview/shop.json")).unwrap()
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/overview/shop.json");
+    serde_json::from_str(&std::fs::read_to_string(path).unwrap()).unwrap()
 }
 
 pub(super) fn shop() -> State {

@@ -130,7 +130,7 @@ fn rect(x: f64, y: f64, width: f64, height: f64, fill: &str) -> String {
 /// With the variable `DCHAN_PICTURES`, this draws the pictures anew.
 #[test]
 fn the_documentation_shows_the_screen_as_it_is() {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/pictures/top.svg");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/pictures/top.svg");
     let drawn = svg(&screen(&shop(), 120, 40));
     if std::env::var_os("DCHAN_PICTURES").is_some() {
         fs::create_dir_all(path.parent().unwrap()).unwrap();

@@ -5,7 +5,7 @@ use std::{path::PathBuf, process::Command};
 use dchan_test_support::{Process, free_addresses};
 use tempfile::TempDir;
 
-use super::WAIT;
+use super::shared::table::WAIT;
 
 pub(super) struct Commands {
     pub(super) founder: Process,
