@@ -180,8 +180,8 @@ pub struct ReceiverId {
 }
 
 impl ReceiverId {
-    /// Added to the counter, so that the view tells senders of a receiver that may miss broadcasts (protocol rule 39). The
-    /// sum is still exact in JavaScript.
+    /// Added to the counter, so that the view tells senders of a receiver that may miss broadcasts
+    /// (rule `broadcast-may-miss`). The sum is still exact in JavaScript.
     pub(crate) const MAY_MISS: u64 = 1 << 40;
     /// Added instead for the receiver of subjects, which may miss broadcasts and would drop any other message.
     pub(crate) const SUBJECTS: u64 = 3 << 40;

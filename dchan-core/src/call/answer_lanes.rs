@@ -1,4 +1,5 @@
-//! Gives each server of a node a lane for its answers, so that services do not hold up each other (protocol rule 34).
+//! Gives each server of a node a lane for its answers, so that services do not hold up each other
+//! (rule `call-answer-lanes`).
 //!
 //! The lanes from this node to a calling process are numbered. Lane 0 is the *common* lane. It carries notifications
 //! and the answers of node services. A lane is opened by its first message.

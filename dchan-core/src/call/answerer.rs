@@ -1,4 +1,4 @@
-//! Sends the answers of one server to their callers (protocol rule 34).
+//! Sends the answers of one server to their callers (rule `call-answers`).
 
 use std::{sync::Arc, time::Duration};
 

@@ -2,7 +2,7 @@
 //!
 //! Senders that travel in messages are tracked here too, because their notifications use the receiver for answers. A
 //! *passed* sender is one in a message. Its process holds a *kept* sender of the same channel until the passed one has
-//! arrived, so that a private channel does not end while its last sender travels (protocol rule 38).
+//! arrived, so that a private channel does not end while its last sender travels (rule `passed-sender`).
 //!
 //! A process is named by its `Boot` id. It has one receiver for answers, and a second one for the answers of those node
 //! services whose `SizeLimit` is `Large`.
@@ -278,7 +278,7 @@ impl Calls {
     // ---- senders in messages ----
 
     /// Keeps a sender alive while another sender of its private channel is in transit in a message, so that the channel
-    /// stays open (protocol rule 38). Returns the number of the kept sender.
+    /// stays open (rule `passed-sender`). Returns the number of the kept sender.
     pub(crate) fn keep_sender(self: &Arc<Self>, sender: Arc<dyn Send + Sync>) -> u64 {
         // The arrival is reported to the receiver for answers.
         self.listen();

@@ -1,4 +1,5 @@
-//! The client side of a call: sends a request to a server, and retries or hedges it if the caller has allowed that.
+//! The client side of a call: sends a request to a server, and retries or hedges it if the caller has allowed that
+//! (rule `call-retry`).
 //!
 //! A *retry* follows a request that has failed. A *hedge* goes to a second server while the first one is still working.
 //! Each request of `call` passes through `Service::ask`, which writes the server that has accepted it into its argument

@@ -1,4 +1,4 @@
-//! Calls: request/reply on top of channels (protocol rules 33 to 36).
+//! Calls: request/reply on top of channels (see `docs/internals/protocol/calls.md`).
 //!
 //! A request is a message on an internal channel whose receivers are servers: [workers](crate::Worker) that run a
 //! handler for each job. The name of such a channel begins with a control character, so a plain receiver with the name

@@ -89,7 +89,7 @@ where
     }
 
     /// Waits until the process of a server has exited or its host refuses connections. In the latter case the process
-    /// may still be running, so only idempotent calls can be retried (protocol rule 3).
+    /// may still be running, so only idempotent calls can be retried (rule `link-presumed-gone`).
     async fn wait_until_gone(&self, Target { node, receiver }: Target) {
         self.calls.peers.wait_until_presumed_gone(node, receiver.boot).await;
     }

@@ -1,4 +1,4 @@
-//! Tracks the handlers that run on this node, so that their callers can cancel them.
+//! Tracks the handlers that run on this node, so that their callers can cancel them (rule `call-cancel`).
 //!
 //! A cancellation travels in another lane than its request, and can overtake it. Such an *early* cancellation is
 //! remembered, so that the handler does not start.

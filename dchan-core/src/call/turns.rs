@@ -1,5 +1,5 @@
 //! The turns of the requests that begin in order: those of calls to all servers, and all that an
-//! [ordered](crate::OpenServer::ordered) server gets.
+//! [ordered](crate::OpenServer::ordered) server gets (rule `call-order`).
 //!
 //! A request's *turn* lasts from the call of its handler to the handler's first suspension. Each calling process with
 //! requests has a task that gives them their turns, so a handler that computes holds up only its own caller.

@@ -1,4 +1,4 @@
-//! Sending a [`Sender`] inside a message (protocol rule 38).
+//! Sending a [`Sender`] inside a message (rule `passed-sender`).
 //!
 //! A sender in a message is encoded as the channel that it belongs to. The process that decodes the message opens its
 //! own sender and reports the arrival. Until then, the process that sent the message keeps a sender alive. Otherwise

@@ -2,7 +2,7 @@
 //!
 //! A message is *accepted* once the router has *assigned* it to a lane. A message that no lane can ever take, because
 //! it cannot be encoded or is too large, has a *fault*. A *tap* observes the channel, and gets a copy of each accepted
-//! message (protocol rule 44).
+//! message (rule `broadcast-taps`).
 //!
 //! *Credit* is how much a lane's receiver allows it to send. A sender that finds no lane with credit waits *in line*,
 //! first come, first served. `must_yield` is `true` once this thread has sent so much that the tasks which write to

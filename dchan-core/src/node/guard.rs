@@ -1,8 +1,8 @@
 //! The guard that keeps a node running, and through which senders and receivers reach their node.
 //!
-//! It also opens private channels, and follows their senders as they travel in messages (protocol rules 37 and 38). A
-//! private channel ends when its receiver has no lane left. A sender inside a message, a *passed* sender, has no lane,
-//! so the channel would end while its last sender travels. To prevent that:
+//! It also opens private channels, and follows their senders as they travel in messages (rules `private-channel` and
+//! `passed-sender`). A private channel ends when its receiver has no lane left. A sender inside a message, a *passed*
+//! sender, has no lane, so the channel would end while its last sender travels. To prevent that:
 //!
 //! 1. The process that sends the message, the *origin*, keeps a sender of the same channel as a stand-in: the *kept*
 //!    sender (`keep_sender`).
@@ -258,7 +258,7 @@ impl HostNode for NodeGuard {
 
 impl NodeGuard {
     /// Opens a private channel. Its receiver is not in the membership view, and other nodes obtain senders only through
-    /// messages (protocol rule 37). If the node no longer accepts messages, the channel is created closed.
+    /// messages (rule `private-channel`). If the node no longer accepts messages, the channel is created closed.
     pub(super) fn open_private(&self) -> (Arc<Router>, Arc<Inbox>) {
         let name = Namespace::private();
         match self.try_open_private(&name) {
@@ -309,7 +309,7 @@ impl Inner {
 }
 
 /// Observes the outcome of a message that contains a sender of a private channel. This node keeps a sender of its own
-/// open until the passed sender has arrived (protocol rule 38).
+/// open until the passed sender has arrived (rule `passed-sender`).
 struct SenderInTransit {
     inner: Arc<Inner>,
     /// The number of the kept sender.

@@ -1,4 +1,4 @@
-//! Internal services that are addressed to one specific node.
+//! Internal services that are addressed to one specific node (rule `node-services`).
 //!
 //! They are not listed in the membership view, so they add no load to the cluster. Other nodes call them by node id.
 //!

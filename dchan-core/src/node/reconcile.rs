@@ -372,7 +372,7 @@ impl Inner {
         self.shared.stopping.run_until_cancelled(reconciling).await;
     }
 
-    /// Tells the receivers that the view has got back that they may have missed broadcasts (protocol rule 40).
+    /// Tells the receivers that the view has got back that they may have missed broadcasts (rule `broadcast-gaps`).
     fn report_time_out_of_view(&self) {
         let mut channels = Vec::new();
         let unlisted = std::mem::take(&mut *self.pending_reconcile.unlisted.lock());

@@ -1,4 +1,4 @@
-//! Opens subjects: a router, a receiver with its dispatcher, and a listing as a [`publisher`].
+//! Opens subjects: a router, a receiver with its dispatcher, and a listing as a [`publisher`] (rule `subject-listing`).
 
 mod publisher;
 mod registry;

@@ -1,6 +1,7 @@
 //! Taps, which observe the messages of a channel without consuming them.
 //!
-//! A tap is a receiver on a second channel, to which the senders broadcast copies of their messages (protocol rule 44).
+//! A tap is a receiver on a second channel, to which the senders broadcast copies of their messages
+//! (rule `broadcast-taps`).
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Termination detection for `close_when_done` (protocol rule 19).
+//! Termination detection for `close_when_done` (rule `lane-close-when-done`).
 //!
 //! A receiver knows a sender by its lane. Nodes learn of a new receiver at different times, which leaves two gaps:
 //!

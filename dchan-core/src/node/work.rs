@@ -249,7 +249,7 @@ impl<T: DeserializeOwned + Send + 'static> OpenWorker<T> {
             if inbox.namespace.is_service() {
                 core.keep_standing_slots();
             }
-            // The next leader of the queues asks which jobs have ended here (protocol rule 59).
+            // The next leader of the queues asks which jobs have ended here (rule `queue-fencing`).
             core.set_fence(inner.shared.fence.clone());
         });
         let slots = self.capacity.messages;

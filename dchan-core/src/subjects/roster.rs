@@ -1,4 +1,4 @@
-//! The publishers that a subscribing process knows of, and which of them have confirmed (protocol rule 89).
+//! The publishers that a subscribing process knows of, and which of them have confirmed (rule `subject-gaps`).
 //!
 //! A receiver learns of its gaps only from lanes that have reached it. A publisher is *confirmed* once its lane has. Until
 //! then, it can publish what this process never hears of.

@@ -1,5 +1,5 @@
-//! The rules by which broadcasts reach each node once, and pass through a tree of relays (protocol rules 70 to 75).
-//! This module has no tasks, clocks or I/O.
+//! The rules by which broadcasts reach each node once, and pass through a tree of relays
+//! (see `docs/internals/protocol/broadcasts.md#streams-and-trees`). This module has no tasks, clocks or I/O.
 //!
 //! The sending node, the *origin*, appends a channel's broadcasts to a *stream*. A node with receivers *follows* the
 //! stream: it gets the bytes from its *parent*, and confirms them to the origin. The lanes to its receivers then send

@@ -66,14 +66,15 @@ pub(crate) enum LaneFrame {
 pub(crate) enum Notice {
     /// The sending node had opened a receiver, or had been told of one, before it sent the messages that follow. The
     /// membership view has that receiver from this version on. The peer's broadcasts wait briefly for this version, so
-    /// that they reach that receiver (protocol rule 39).
+    /// that they reach that receiver (rule `broadcast-view-version`).
     View(Version),
     /// The next broadcast of `stream` that the lane can have is `next`. The receiver has missed those since its
-    /// last one or, if it has had none, since the first such notice (protocol rule 40).
+    /// last one or, if it has had none, since the first such notice (rule `broadcast-gaps`).
     Missed { stream: u64, next: NextBroadcast },
     /// The lane ends because the receiver has left the sending node's view, and not because its senders have finished.
     Unlisted,
-    /// A message waits for credit, and permits hold all that is left of this limit in messages (protocol rule 14).
+    /// A message waits for credit, and permits hold all that is left of this limit in messages
+    /// (rule `credit-overdraft`).
     BlockedByPermits { limit: u64 },
 }
 

@@ -34,7 +34,7 @@ pub(crate) struct Ticket {
     pub(crate) serial: u64,
 }
 
-/// A control message about a stream (protocol rules 70 to 75).
+/// A control message about a stream (see `docs/internals/protocol/broadcasts.md#streams-and-trees`).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum TreeNote {
     /// From the origin to a node that has receivers.

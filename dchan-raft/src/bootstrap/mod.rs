@@ -6,7 +6,7 @@
 //! A node that finds a member of an existing cluster joins that cluster. If the node is one of that cluster's initial
 //! founders, it accepts the same proposal as the member. If there are signs of two clusters, the node joins only one
 //! that a majority of its list of founders is in. It also waits if the only cluster that it finds may be a *second
-//! cluster*: one that a founder has formed alone after it lost its directory (protocol rule 58).
+//! cluster*: one that a founder has formed alone after it lost its directory (rule `founder-second-cluster`).
 
 mod decide;
 mod identity;

@@ -1,4 +1,4 @@
-//! The clock of the group, in microseconds since its birth.
+//! The clock of the group, in microseconds since its birth (rule `raft-time`).
 //!
 //! The leader's monotonic clock drives it, which counts a suspend of its machine. Followers take it from the leader's
 //! messages. A wall clock only measures how long its own member was stopped, so the wall clocks of the members need not agree.

@@ -1,7 +1,7 @@
 //! Work on the replica of a stopped node: reading it, salvaging it, and its part in the recovery of a cluster.
 //!
 //! A *salvage* makes a new replica of what can still be read of a sole voter's damaged replica. A *recovery* makes an intact
-//! replica the only voter, when the other founders are lost (protocol rule 69).
+//! replica the only voter, when the other founders are lost (rule `raft-recovery`).
 //!
 //! The recovered replica is in a new *epoch*, a number that each recovery raises, and replicas of earlier epochs never run
 //! again. A replica's *mark* is a small file that pairs the group's time with this machine's wall clock. To *set a replica

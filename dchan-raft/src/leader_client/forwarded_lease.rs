@@ -1,4 +1,4 @@
-//! Renews a lease through another founder, for a node that is cut off only from the leader (protocol rule 55).
+//! Renews a lease through another founder, for a node that is cut off only from the leader (rule `view-leader-search`).
 
 use dchan_core::{Addr, NodeId};
 
@@ -17,8 +17,8 @@ pub(crate) async fn renew_through_founder(shared: &Shared) -> Option<LeaseStatus
         .call(id, &addr, Request::ForwardLease, shared.config.times.request)
         .await;
     match response.ok()? {
-        // A leader of another epoch is on the other side of a recovery of the cluster, and does not count (protocol
-        // rule 57).
+        // A leader of another epoch is on the other side of a recovery of the cluster, and does not count
+        // (rule `founder-epochs`).
         Response::Lease(status) if Epoch::of(status.version.0) == shared.peers.epoch() => {
             Some(status)
         }

@@ -1,5 +1,5 @@
 //! Changes the set of voters at an operator's request, with Raft's membership change and a strict reconfiguration
-//! check: the leader refuses a change that could cost the cluster its quorum (protocol rule 56).
+//! check: the leader refuses a change that could cost the cluster its quorum (rule `founder-changes`).
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 

@@ -1,4 +1,4 @@
-//! Handles a leader whose log contradicts committed entries (protocol rule 81).
+//! Handles a leader whose log contradicts committed entries (rule `view-divergence`).
 //!
 //! That happens only if founders were started from older files. openraft assumes that entries with equal ids are equal,
 //! and would splice the two logs. Two checks prevent that: [`admit`] drops the requests of a leader whose log ids

@@ -1,6 +1,7 @@
 //! Records the addresses that have had a vote. A starting node asks for this record. If most of the founders in its
 //! settings have had a vote in a cluster, that is the cluster which it means, even if all of them were replaced since.
-//! If not, it may be a second cluster, which a founder has formed after it lost its directory (protocol rule 58).
+//! If not, it may be a second cluster, which a founder has formed after it lost its directory
+//! (rule `founder-second-cluster`).
 
 use std::sync::Arc;
 

@@ -121,7 +121,7 @@ async fn respond(
     reply: oneshot::Sender<Bytes>,
 ) {
     let response = if shared.peers.is_outdated(from, &request) {
-        // The sender has missed a recovery, so openraft must not see its log (protocol rule 57).
+        // The sender has missed a recovery, so openraft must not see its log (rule `founder-epochs`).
         Response::Recovered(shared.recovery_notice())
     } else {
         // A leader whose log contradicts this node's committed entries gets no response. If a majority follows that
@@ -173,7 +173,7 @@ async fn handle_request(shared: &Shared, from: NodeId, request: Request) -> Opti
         Request::ForwardLease => Some(leader_client::forward_lease(shared, from).await),
         Request::RunRaft => Some(run_raft(shared, from).await),
         Request::ViewChanged(changed) => Some(views::on_changed(shared, from, &changed)),
-        // No election may begin while this node fsyncs a vote, or just after (protocol rule 79).
+        // No election may begin while this node fsyncs a vote, or just after (rule `raft-elections`).
         Request::PreVote(_)
             if shared.store.election_hold().is_active(shared.config.times.election_min) =>
         {
@@ -195,7 +195,7 @@ async fn append(
     let raft = shared.running_raft()?;
 
     // Founders that were started from older files can elect a second leader for a term. openraft must not get its
-    // requests, and the response makes it step down (protocol rule 81).
+    // requests, and the response makes it step down (rule `raft-divergence`).
     if let Some(higher) =
         answered_vote::for_second_leader(shared.store.vote(), &rpc.vote, shared.me.id.0)
     {

@@ -38,7 +38,7 @@ impl PeerClient {
             Ok(ClusterStatus::Joined { cluster, .. }) if Some(cluster) != self.cluster() => {
                 Occupant::OtherCluster
             }
-            // The node has accepted another cluster's claim to its address (protocol rule 58).
+            // The node has accepted another cluster's claim to its address (rule `founder-second-cluster`).
             Err(CallError::Refused(reason)) => Occupant::Refusing(reason),
             _ => Occupant::Node(id),
         }

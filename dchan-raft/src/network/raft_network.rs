@@ -231,7 +231,7 @@ impl RaftNetworkV2<TypeConfig> for RaftPeer {
 
         // After founders were started from older files, a single node with later terms must not depose a majority that
         // has gone on without it. So a pre-vote counts only if this node's log has all that the voter must keep, which
-        // takes a second request (protocol rule 81).
+        // takes a second request (rule `raft-divergence`).
         let voting = self.request_vote(Request::PreVote(rpc.into()), option.soft_ttl());
         let comparing = self.lacks_entries_of_peer(option.soft_ttl());
         let (voted, compared) = join(voting, comparing).await;

@@ -1,5 +1,5 @@
 //! How a node learns that it has founded a second cluster by mistake: a voter of the first cluster *claims* its address
-//! (protocol rule 58).
+//! (rule `founder-second-cluster`).
 
 use std::time::Duration;
 

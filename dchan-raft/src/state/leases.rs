@@ -1,4 +1,4 @@
-//! Lease-based failure detection on the leader.
+//! Lease-based failure detection on the leader (rule `view-founders`).
 
 use std::{collections::HashMap, time::Duration};
 

@@ -1,4 +1,5 @@
-//! The view after the last applied entry, by which founders compare what their logs have led to (protocol rule 81).
+//! The view after the last applied entry, by which founders compare what their logs have led to
+//! (rule `view-divergence`).
 
 use std::io;
 

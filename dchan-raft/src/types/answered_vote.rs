@@ -1,4 +1,4 @@
-//! Corrects the vote in another member's answer, before openraft adopts that vote (protocol rule 81).
+//! Corrects the vote in another member's answer, before openraft adopts that vote (rule `raft-divergence`).
 //!
 //! After founders were started from older files, a member can answer with a vote that Raft holds to be impossible. If
 //! openraft adopted it, openraft would lead a term that it has not won, or would ask the same follower for ever. So it

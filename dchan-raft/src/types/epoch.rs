@@ -1,4 +1,4 @@
-//! The epochs that keep a recovered cluster apart from its former founders (protocol rule 57).
+//! The epochs that keep a recovered cluster apart from its former founders (rule `founder-epochs`).
 
 use std::fmt;
 

@@ -1,4 +1,4 @@
-//! Prepares the transfer of the leadership to another voter.
+//! Prepares the transfer of the leadership to another voter (rule `raft-handover`).
 //!
 //! A successor takes over only if it has fsynced the leader's last entry. openraft gives it the shortest election timeout
 //! for that, which is too little for a slow disk. After a refusal, the group has no leader until an ordinary election.

@@ -1,4 +1,4 @@
-//! Tells logs apart that have the same terms and indexes, but other contents (protocol rule 81).
+//! Tells logs apart that have the same terms and indexes, but other contents (rule `raft-lineage`).
 //!
 //! Raft assumes that a term has one leader. Founders that are started from older files elect the same terms again, so
 //! equal ids then prove nothing. One leader writes all entries of a term, which is why the checksums of its first

@@ -1,5 +1,5 @@
 //! Distributes the view to *watchers*, the nodes that do not run Raft. A watcher fetches the complete view from a node
-//! that has the log, and then subscribes to incremental updates (protocol rules 52 and 53).
+//! that has the log, and then subscribes to incremental updates (rules `view-updates` and `view-freshness`).
 //!
 //! `watch` and `update` are the watcher's side. `answer`, `publish` and `pacer` are the side of its *source*, the node
 //! that it has subscribed to. With `refresh`, any node can ask the leader at once.

@@ -1,4 +1,4 @@
-//! Asks the leader for the current view, ahead of the batch that would bring it (protocol rule 53).
+//! Asks the leader for the current view, ahead of the batch that would bring it (rule `view-freshness`).
 
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 

@@ -29,7 +29,7 @@ pub(crate) struct DecodedUpdate {
 /// missing, or the update is invalid or of an earlier epoch. The view never moves backwards.
 pub(super) fn apply(shared: &Shared, update: &ViewUpdate, whole: Option<&[u8]>) -> bool {
     // The epoch is the upper half of the version, and rises with each recovery of the cluster. The sender has missed
-    // one (protocol rule 57).
+    // one (rule `founder-epochs`).
     if Epoch::of(update.version().0) < shared.peers.epoch() {
         return false;
     }

@@ -1,4 +1,5 @@
-//! Counts the copies of broadcasts as the application takes them, and reports what it has missed (protocol rule 40).
+//! Counts the copies of broadcasts as the application takes them, and reports what it has missed
+//! (rule `broadcast-gaps`).
 
 use super::{RawReceiver, Receiver};
 use crate::{channel::decode::Item, lane::CopyMark};

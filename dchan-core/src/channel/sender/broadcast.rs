@@ -1,4 +1,4 @@
-//! Publishing a message to all receivers of a channel (protocol rule 39).
+//! Publishing a message to all receivers of a channel (rule `broadcast-copies`).
 
 use serde::Serialize;
 use tokio::task::yield_now;

@@ -317,8 +317,8 @@ impl Inner {
             let version = applied?;
             inbox.with(|core| core.on_listed(version));
 
-            // Peers let their broadcasts wait for this version, so that the new receiver misses none (protocol rule
-            // 39). Workers get no broadcasts.
+            // Peers let their broadcasts wait for this version, so that the new receiver misses none
+            // (rule `broadcast-view-version`). Workers get no broadcasts.
             if !inbox.read(|core| core.is_worker()) {
                 self.shared.view_sync.on_opened(version);
             }

@@ -1,5 +1,5 @@
 //! Failover of the queues: a new leader raises the fence of a process, and asks it for the jobs that earlier
-//! leaders have lent (protocol rule 59).
+//! leaders have lent (rule `queue-fencing`).
 //!
 //! A *fence* is a fencing token, which is higher for each later leader. A job that waits in an inbox is *fenced off* if
 //! its fence is lower than that of the process, and then never begins there.

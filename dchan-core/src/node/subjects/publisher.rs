@@ -1,5 +1,5 @@
 //! This process as a publisher of one name, and the greetings by which two processes confirm their lanes to each other
-//! (protocol rule 89).
+//! (rule `subject-greeting`).
 //!
 //! Each process that has a name open has a *listing*: a receiver on a second channel, to which nothing is sent. Of two
 //! such processes, the later one therefore finds the earlier in its view, and greets it.

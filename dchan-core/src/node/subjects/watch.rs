@@ -1,4 +1,4 @@
-//! Follows the publishers of a name in the view, and reports the gaps that no lane can reveal (protocol rule 89).
+//! Follows the publishers of a name in the view, and reports the gaps that no lane can reveal (rule `subject-gaps`).
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 

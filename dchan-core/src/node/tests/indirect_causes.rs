@@ -1,4 +1,4 @@
-//! Broadcasts that a new receiver causes through other nodes, or by finishing a job (protocol rule 39).
+//! Broadcasts that a new receiver causes through other nodes, or by finishing a job (rule `broadcast-view-version`).
 
 use futures::future::join_all;
 use tokio::time::{Instant, sleep};

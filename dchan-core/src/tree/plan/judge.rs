@@ -7,7 +7,7 @@
 //! No message has a deadline, because on a full uplink all are late and direct copies would only add to the load. An
 //! edge is judged by the *lag* instead: the bytes that the parent has confirmed and its child has not. Stalls are
 //! checked at each tick, and rates once in each *period*, which lasts one `patience`: 750 ms by default, or 24 ticks.
-//! Protocol rule 75 has the resulting times.
+//! Rule `tree-repair` has the resulting times.
 //!
 //! The remedies last for a while. A *demoted* node relays nothing. An *orphaned* node is also fed by the origin. In a
 //! *flat* plan the origin feeds all followers. An *evicted* node leaves the stream, and its lanes send it the bytes.

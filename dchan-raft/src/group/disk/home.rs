@@ -1,7 +1,7 @@
 //! The directory of the group on one node: what the node knows of the group, its replica, and replicas that were set aside.
 //!
 //! A replica that cannot be used any more is *set aside*: it is renamed, so that an operator can still export its jobs.
-//! The *birth* of a group is its founding, which is decided by ballots (protocol rule 65).
+//! The *birth* of a group is its founding, which is decided by ballots (rule `raft-birth`).
 //!
 //! A group is *established* once an entry records that each founder has had an entry of it. Before that, it has no
 //! jobs, and another birth may replace it. A *recovery* (`dchan recover`) moves a replica to the cluster's next *epoch*,

@@ -6,7 +6,7 @@
 //!
 //! The file has two *slots*, which are written alternately, so that a torn write leaves the previous mark intact. The
 //! first half of a slot has the mark. The second half has the id of the last entry that the replica knows as committed,
-//! which only a leader that has lost entries contradicts (protocol rule 81).
+//! which only a leader that has lost entries contradicts (rule `raft-commit-mark`).
 
 use std::{io, path::Path};
 

@@ -1,4 +1,4 @@
-//! The *birth* (the founding) of a group, by ballots as in Paxos, with all founders as the quorum (protocol rule 65).
+//! The *birth* (the founding) of a group, by ballots as in Paxos, with all founders as the quorum (rule `raft-birth`).
 //!
 //! 1. A founder surveys all founders and all other nodes with a data directory. None of them may know a group.
 //! 2. It *binds* itself, and then the others: each stores the promise to take part in no birth with a lower ballot.

@@ -1,8 +1,8 @@
 //! What the leader does besides replication: it opens its term for writes, and makes the members follow the founders.
 //!
 //! The leader works in *rounds*. In each, it finds out what replica each founder has, publishes that, and takes at most
-//! one step towards a configuration whose voters are exactly those replicas (protocol rule 66). A replica is *in step* if it
-//! has all entries that were committed at the end of the previous round.
+//! one step towards a configuration whose voters are exactly those replicas (rule `raft-members`). A replica is *in
+//! step* if it has all entries that were committed at the end of the previous round.
 //!
 //! A round *invites* a founder without a usable replica, which makes that node create an empty one. It *dismisses* a node
 //! that has a replica but is no member any more, which makes that node give the replica up. A replica has *diverged* if it has
@@ -289,7 +289,8 @@ impl Duties<'_> {
         }
     }
 
-    /// Returns a voter that writes much faster than this leader, if the leader's writes are slow (protocol rule 80).
+    /// Returns a voter that writes much faster than this leader, if the leader's writes are slow
+    /// (rule `raft-handover`).
     fn faster_successor(&self) -> Option<MemberId> {
         // `slow` is the usual time of a write, if all writes have been slow for some seconds. `worst` is the longest
         // time that the last few requests with entries have taken, each with the follower's fsync.

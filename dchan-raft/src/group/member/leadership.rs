@@ -99,7 +99,7 @@ impl Leadership {
         self.vote.leader_id.voted_for
     }
 
-    /// Returns the fencing token: the epoch in the upper 32 bits, and the term in the lower (protocol rule 69).
+    /// Returns the fencing token: the epoch in the upper 32 bits, and the term in the lower (rule `raft-recovery`).
     pub(crate) fn fence(&self) -> u64 {
         u64::from(self.group.epoch) << 32 | self.term()
     }
@@ -170,7 +170,7 @@ impl Leadership {
         }
     }
 
-    /// Returns whether no other leader can have been elected (protocol rule 67).
+    /// Returns whether no other leader can have been elected (rule `raft-lease`).
     pub(crate) fn has_lease(&self) -> bool {
         let has_lease = self.is_answered_within(self.timing.lease);
         if has_lease {

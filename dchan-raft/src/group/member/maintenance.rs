@@ -63,7 +63,7 @@ pub(super) async fn run(running: &Running, timers: &Timers) -> Infallible {
 /// Writes each commit that no entry follows to the watermark, and announces it if this member leads.
 ///
 /// If other founders are started from older files, only a member that knows an entry as committed notices that they
-/// have lost it (protocol rule 81). While entries follow each other, each one brings the commit before it to the
+/// have lost it (rule `raft-commit-mark`). While entries follow each other, each one brings the commit before it to the
 /// followers, and its fsync writes the watermark.
 async fn record_commits(running: &Running, timers: &Timers) -> io::Result<Infallible> {
     let Running { raft, store, .. } = running;

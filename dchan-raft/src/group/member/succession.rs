@@ -1,4 +1,4 @@
-//! Shortens the election after the leader's process has ended (protocol rule 79).
+//! Shortens the election after the leader's process has ended (rule `raft-succession`).
 //!
 //! A follower waits for the lease that it has granted, and is then patient for a while. That lets a slow leader come
 //! back. If the connection to the leader has broken, it is not worth waiting for: the followers ask for pre-votes as soon

@@ -1,4 +1,4 @@
-//! When a follower stays out of elections for the sake of its leader (protocol rules 67 and 79).
+//! When a follower stays out of elections for the sake of its leader (rules `raft-lease` and `raft-succession`).
 //!
 //! Two times run from each request of a leader:
 //!

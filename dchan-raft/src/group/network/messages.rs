@@ -1,7 +1,7 @@
 //! The requests between members and their responses. Each is the [`PREFIX`], and then a value in postcard's encoding.
 //!
-//! The *birth* of a group is its founding, which is decided by ballots (protocol rule 65). Its *first voters* are those
-//! of its first configuration.
+//! The *birth* of a group is its founding, which is decided by ballots (rule `raft-birth`). Its *first voters* are
+//! those of its first configuration.
 
 use bytes::Bytes;
 use openraft::raft::{

@@ -5,7 +5,7 @@
 //! Founders that are started from older files, such as a backup, elect the same terms again. Two logs can then have
 //! different entries with the same ids, which Raft does not notice. So members compare *summaries* of their logs. A
 //! summary has the log's *lineage*: the checksums of the first entries of each recent term. A log *covers* another if
-//! their lineages agree, and it has all entries that Raft would let the other member keep (protocol rule 81).
+//! their lineages agree, and it has all entries that Raft would let the other member keep (rule `raft-divergence`).
 //!
 //! In openraft, a *vote* is a term together with a candidate. Each of its requests carries the sender's vote, and a
 //! member rejects a leader by answering with a higher one.
@@ -542,7 +542,8 @@ impl RaftNetworkV2<TypeConfig> for Peer {
             return Err(unreachable(AskError::Refused("this member waits for its leader".into())));
         }
 
-        // On a slow disk, the next election would otherwise begin before the last one is decided (protocol rule 79).
+        // On a slow disk, the next election would otherwise begin before the last one is decided
+        // (rule `raft-elections`).
         if self.network.store.log.election_hold.is_active(self.network.timing.election_min) {
             return Err(unreachable(AskError::Refused("this member has only just voted".into())));
         }

@@ -1,4 +1,4 @@
-//! Stops the handlers of jobs that have gone on without their worker.
+//! Stops the handlers of jobs that have gone on without their worker (rule `queue-orphans`).
 //!
 //! A leader gives a job to another worker once the first one is cut off or frozen. If the first one returns, it has
 //! an *orphan*: a running job whose lane is lost. Its node asks the leader about each orphan, and stops the handler only

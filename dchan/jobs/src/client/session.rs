@@ -1,4 +1,4 @@
-//! Sends the commands of a node to the leader, so that they take effect once and in order (protocol rule 60).
+//! Sends the commands of a node to the leader, so that they take effect once and in order (rule `queue-sessions`).
 //!
 //! A *bundle* is the commands that travel in one request. A *session* numbers its bundles, and has only one of them in
 //! flight, so the founders recognise a repeat by its number (`state/sessions`). The commands that are submitted meanwhile

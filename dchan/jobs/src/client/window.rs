@@ -1,4 +1,4 @@
-//! The bundles that a node has in flight, and the sessions that number them (protocol rule 60).
+//! The bundles that a node has in flight, and the sessions that number them (rule `queue-pipelining`).
 //!
 //! The founders recognise only a repeat of a session's last bundle, so each bundle in flight has a session of its own. One
 //! that is sent *ahead* names all that are in flight before it, and is applied only while each is the last of its session.

@@ -1,4 +1,5 @@
-//! Admission control for one entry: decides which jobs, schedules and subscriptions the founders have memory and disk space for.
+//! Admission control for one entry: decides which jobs, schedules and subscriptions the founders have memory and disk
+//! space for (rule `queue-refusals`).
 //!
 //! [`Capacity`] has the rule for each of the two resources.
 //!

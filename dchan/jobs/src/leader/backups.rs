@@ -1,4 +1,5 @@
-//! Serves backups. Each has a task, which reads one frame of its snapshot whenever the client asks for one.
+//! Serves backups (rule `backup-snapshot`). Each has a task, which reads one frame of its snapshot whenever the client
+//! asks for one.
 //!
 //! A snapshot pins the old version of whatever the queues change meanwhile, which the state does not count. So the task
 //! also measures that, and ends the backup before it takes the leader beyond its limit on memory.

@@ -1,4 +1,4 @@
-//! Lets the requests of several busy nodes share one entry.
+//! Lets the requests of several busy nodes share one entry (rule `queue-group-commit`).
 //!
 //! A node sends its next bundle when the last one is answered, which is a round trip too late for an entry that begins
 //! right after the commit. Each node would then get into only every second entry. So the leader waits that round trip for

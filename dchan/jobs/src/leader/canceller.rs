@@ -1,4 +1,4 @@
-//! Tells workers to stop the jobs that were cancelled while they ran.
+//! Tells workers to stop the jobs that were cancelled while they ran (rule `queue-cancel`).
 //!
 //! The leader does not know which worker has a job, least of all after a failover. So it asks the processes until one
 //! of them has the job, or the job is over. The proposer wakes it after each commit while any job is cancelled.

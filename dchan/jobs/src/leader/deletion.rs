@@ -1,4 +1,5 @@
-//! Decides on the deletion of a queue with its jobs ([`Action::DeleteWithJobs`](crate::protocol::Action::DeleteWithJobs)).
+//! Decides on the deletion of a queue with its jobs (rule `queue-delete`), which a client asks for with
+//! [`Action::DeleteWithJobs`](crate::protocol::Action::DeleteWithJobs).
 //!
 //! The founders delete only an empty queue. So the leader first looks for all that could keep the queue, and then has one
 //! entry discard the jobs and delete it. These steps begin their entry, so no push can come between the decision and them.

@@ -1,4 +1,4 @@
-//! Finds the queues that get the events of one entry, and limits the jobs that these events add.
+//! Finds the queues that get the events of one entry, and limits the jobs that these events add (rule `topic-publish`).
 //!
 //! The leader looks the subscribers up in the state before the entry. They are those of the publish's place in the log,
 //! because an entry takes no publish after a command that may change a subscription.

@@ -1,4 +1,4 @@
-//! Hands the lent jobs of one queue to workers, and puts their outcomes on the agenda.
+//! Hands the lent jobs of one queue to workers, and puts their outcomes on the agenda (rule `queue-delivery`).
 //!
 //! - A *slot* is a worker's capacity for one more job. A job is handed out only for a free slot. The methods of
 //!   `QueueSender` call a slot *room* or a *place*.

@@ -1,4 +1,5 @@
-//! Enforces the rate for each group of a queue, with a [`Pacer`] for each group that has had a job lately.
+//! Enforces the rate for each group of a queue, with a [`Pacer`] for each group that has had a job lately
+//! (rule `queue-group-rates`).
 //!
 //! A group is lent as many jobs as it has tokens. It is then *paced*, which hides it from the choice of the next jobs, until
 //! its jobs are handed out and its next token is near. A timer tells when that is, so paced groups are never scanned.

@@ -1,4 +1,4 @@
-//! Prepares a planned change of the leader, so that the next one can account for every lent job.
+//! Prepares a planned change of the leader, so that the next one can account for every lent job (rule `raft-handover`).
 //!
 //! A job that the next leader finds at no worker may have begun in a process that is gone, and if its loan counts as an
 //! attempt, it fails. So this leader stops lending, waits until the jobs that it has handed out have reached their

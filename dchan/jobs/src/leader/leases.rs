@@ -1,4 +1,4 @@
-//! Grants, renews and revokes the leases of singletons.
+//! Grants, renews and revokes the leases of singletons (rule `singleton-leases`).
 //!
 //! Grants and revocations are committed. A renewal is not: the leader confirms that it still leads, and notes the time.
 //! A new leader therefore takes each lease as renewed when its own term began.

@@ -1,4 +1,4 @@
-//! Decides which jobs of a queue are lent next.
+//! Decides which jobs of a queue are lent next (rule `queue-loans`).
 //!
 //! A worker may get a job only once the log says that it is lent. To save a commit for each job, the leader lends a
 //! *window* of jobs ahead, which follows the rate at which workers take them. So a lent job has not necessarily begun,

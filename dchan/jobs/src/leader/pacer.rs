@@ -1,4 +1,5 @@
-//! Enforces the rate limit of a queue with a token bucket, in the form of the generic cell rate algorithm.
+//! Enforces the rate limit of a queue with a token bucket, in the form of the generic cell rate algorithm
+//! (rule `queue-limits`).
 //!
 //! The bucket holds about a twentieth of the limit, and refills so slowly that no period has more than the limit. So jobs
 //! are spaced evenly, and a new leader keeps the limit if it only waits for one interval.

@@ -1,4 +1,4 @@
-//! Shares the room in full queues among the nodes whose producers wait for it (long polling).
+//! Shares the room in full queues among the nodes whose producers wait for it (long polling, rule `queue-room`).
 //!
 //! The node that has waited longest gets a *grant*: the number of jobs that it may push. That room is *promised* until it is
 //! used, or for a moment. A grant is only advice, because applying a push enforces the bound, and a plain push can take the

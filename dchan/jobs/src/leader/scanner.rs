@@ -1,4 +1,4 @@
-//! Answers with one page of a selection.
+//! Answers with one page of a selection (rule `select-pages`).
 //!
 //! A page takes a few *rounds*. Each lists some hundred jobs under the locks, and reads and searches their contents outside
 //! of them, off the runtime. Large jobs are left to the client, because the leader may not have the memory for them.

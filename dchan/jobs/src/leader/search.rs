@@ -1,4 +1,4 @@
-//! Failover: finds the jobs that earlier leaders have lent.
+//! Failover: finds the jobs that earlier leaders have lent (rule `queue-failover`).
 //!
 //! The new leader asks all processes for these jobs. The question *fences* a process: from then on, it begins no job of
 //! an earlier leader. So a job that no process has can be lent again. The later jobs of its queue wait for that only

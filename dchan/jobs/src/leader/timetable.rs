@@ -1,4 +1,4 @@
-//! Decides when each schedule ticks next, and makes its ticks.
+//! Decides when each schedule ticks next, and makes its ticks (rule `schedule-ticks`).
 //!
 //! The next tick follows from the last one, which is in the log. So every leader comes to the same result, and the first
 //! tick after an outage stands for all that were missed.

@@ -1,4 +1,5 @@
-//! Decides whether a push with `until_begun` is a duplicate of the job that has its key, or replaces that job.
+//! Decides whether a push with `until_begun` is a duplicate of the job that has its key, or replaces that job
+//! (rule `queue-until-begun`).
 //!
 //! The log has no step for this option. So the leader chooses between those of a plain push and of a replacement, from the
 //! state before the entry and from what earlier pushes of the entry may have done to the key.

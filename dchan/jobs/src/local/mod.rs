@@ -1,5 +1,5 @@
 //! Reads the local queues that releases up to 0.8 have stored, and moves their jobs into the queues of those names
-//! (protocol rules 63 and 64).
+//! (rules `move-receipts` and `move-pages`).
 //!
 //! A *local queue* is a write-ahead log in `queues/NAME` of one node's data directory. `queue-copies/NODE/NAME` has the
 //! same format, and holds *copies* of the jobs of another node. Nothing writes to these logs any more.

@@ -1,4 +1,4 @@
-//! Moves the jobs of one local queue (protocol rule 64).
+//! Moves the jobs of one local queue (rule `move-pages`).
 //!
 //! Each page of jobs takes these steps in this order, and a crash may come between any two:
 //!

@@ -161,7 +161,7 @@ impl Member {
         }
 
         // The first request that creates something founds the group. `found` first asks all founders and other nodes
-        // with a data directory, and creates a group only if none of them knows one (protocol rule 65).
+        // with a data directory, and creates a group only if none of them knows one (rule `raft-birth`).
         if request.needs_raft_group() && self.is_unborn() {
             match self.group.found().await {
                 // The birth may have waited long for a node, so the client may have no time left to ask again. The request

@@ -1,4 +1,5 @@
-//! Keeps the [batches](super::batches) in step with their jobs while an entry is applied, and ends them.
+//! Keeps the [batches](super::batches) in step with their jobs while an entry is applied, and ends them
+//! (rule `batch-end`).
 //!
 //! A job changes the counts of its batch when it is added, fails for good, is retried after that, or is removed. The
 //! [`Applier`] does each of these in one place, from which it calls this module.

@@ -1,4 +1,4 @@
-//! The batches in a [backup](super::backup).
+//! The batches in a [backup](super::backup) (rule `restore-batches`).
 //!
 //! Queues can be restored singly and in any order. So a batch is saved whole with each queue that has a job of it, before
 //! the first of these jobs. It is also saved with the queues whose members are all over, and with the one in which it

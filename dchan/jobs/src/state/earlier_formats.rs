@@ -1,4 +1,5 @@
-//! Derives from a job of formats 1 to 3 what format 4 stores. No other code looks at the words of a reason.
+//! Derives from a job of formats 1 to 3 what format 4 stores (rule `queue-formats`). No other code looks at the words
+//! of a reason.
 //!
 //! Raising the format rewrites no job, so such jobs can stay for ever. Backups, exports and local queues bring them too.
 //! The texts are those that releases up to 0.8 have stored, and never change.

@@ -1,4 +1,4 @@
-//! What each member of a batch counts as, also after it has left its queue.
+//! What each member of a batch counts as, also after it has left its queue (rule `batch-positions`).
 //!
 //! A restore can bring back any member, and must take it from the count that it is in by now. So each member has a
 //! *position* in its batch, and keeps that in backups. A *page* has the [`Progress`] of consecutive positions.

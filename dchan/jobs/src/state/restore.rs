@@ -1,4 +1,4 @@
-//! Applies the steps of a restore.
+//! Applies the steps of a restore (rule `restore-queues`).
 //!
 //! The first record of a queue pauses and *marks* it. The mark counts the records, so each is applied once and in its
 //! order, however often the restore is repeated. The queue refuses pushes until it is whole. Its schedules do not tick

@@ -1,4 +1,5 @@
-//! Keeps the order within a *run*: the steps of a bundle from a [`Step::BeginRun`] up to the next one.
+//! Keeps the order within a *run*: the steps of a bundle from a [`Step::BeginRun`] up to the next one
+//! (rule `outbox-runs`).
 //!
 //! Without it, a later push could be added although an earlier one is refused, for example because a cancelled job still
 //! has the id of the earlier one.

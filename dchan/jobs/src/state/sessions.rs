@@ -1,4 +1,4 @@
-//! Client sessions, which make a bundle of commands take effect once, however often it is sent.
+//! Client sessions, which make a bundle of commands take effect once, however often it is sent (rule `queue-sessions`).
 //!
 //! A *bundle* is the commands that a session sends together. A session has one bundle in flight, so the outcomes of
 //! its last bundle are all that must be kept. When there are too many sessions, the least recently used ones are evicted.

@@ -1,4 +1,4 @@
-//! Keeps the outcomes of quiet queues after those of busy ones have evicted them.
+//! Keeps the outcomes of quiet queues after those of busy ones have evicted them (rule `queue-outcomes`).
 //!
 //! Which outcomes the state evicts is part of format 1. So the *spared* outcomes are kept apart, and only queries read
 //! them. Checkpoints have them from format 3 on.

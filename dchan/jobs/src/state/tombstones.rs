@@ -1,4 +1,5 @@
-//! Marks the groups that are cancelled, until later entries have swept their jobs away in bounded steps.
+//! Marks the groups that are cancelled, until later entries have swept their jobs away in bounded steps
+//! (rule `group-cancel`).
 //!
 //! A job under a tombstone is *dead*: it is still in the tables, but is not lent, found, listed or counted. A lent job is
 //! never dead, as its cancellation must reach its worker.

@@ -1,4 +1,5 @@
-//! How much memory the founders may use. Each announces its limit in a tag, and the smallest one holds for the cluster.
+//! How much memory the founders may use (rule `queue-budget`). Each announces its limit in a tag, and the smallest one
+//! holds for the cluster.
 
 pub(crate) mod retained;
 mod system;

@@ -187,7 +187,7 @@ fn is_overdue(run: &Run<'_>, subscription: &Subscription, publish: &Publish) -> 
 }
 
 /// Checks that each gap has a cause. A graceful shutdown is none, unless it leaves the cluster without a leader
-/// (protocol rule 89).
+/// (rule `subject-gaps`).
 fn check_gaps(run: &Run<'_>, subscription: &Subscription) -> Verdict {
     if subscription.options.may_overflow {
         return Ok(());

@@ -1,4 +1,4 @@
-//! A subscription is told of each publisher that may have published without reaching it (protocol rule 89).
+//! A subscription is told of each publisher that may have published without reaching it (rule `subject-gaps`).
 
 use super::{
     super::{

@@ -1,4 +1,4 @@
-//! The memory that a founder's allocator keeps after the queues have freed it.
+//! The memory that a founder's allocator keeps after the queues have freed it (rule `queue-retained-memory`).
 //!
 //! A drained backlog leaves a heap of small holes. The next backlog fills them, but a large job fits into none, and
 //! needs its memory on top. No allocator can be asked for that amount, so a founder takes the most that its queues have
