@@ -6,11 +6,7 @@ use std::time::Duration;
 
 pub use cause::Cause;
 
-/// The second delay of a backoff that begins with zero, which doubling would never raise.
-const DELAY_AFTER_ZERO: Duration = Duration::from_secs(1);
-
-/// A delay doubles at most this many times, so that its factor fits into 32 bits.
-const MAX_DOUBLINGS: u32 = 30;
+pub use crate::backoff::ExponentialBackoff;
 
 /// Why a receiver did not finish a message.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -42,15 +38,6 @@ pub struct RetryPolicy {
     pub backoff: ExponentialBackoff,
     /// The limit for requested delays, and for the backoff before its jitter.
     pub max_delay: Duration,
-}
-
-/// Delays that double with each failure.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ExponentialBackoff {
-    /// The delay after the first failure.
-    pub first: Duration,
-    /// The limit for all delays.
-    pub longest: Duration,
 }
 
 /// The decision of a [`RetryPolicy`].
@@ -96,18 +83,6 @@ impl RetryPolicy {
                 Retry::After(delay.mul_f64(1.0 + jitter / 4.0))
             }
         }
-    }
-}
-
-impl ExponentialBackoff {
-    /// Returns the delay after this many consecutive failures, without jitter.
-    pub fn after(self, failures: u32) -> Duration {
-        if self.first.is_zero() && failures > 1 {
-            return Self { first: DELAY_AFTER_ZERO, ..self }.after(failures - 1);
-        }
-
-        let doublings = failures.saturating_sub(1).min(MAX_DOUBLINGS);
-        self.first.saturating_mul(1 << doublings).min(self.longest)
     }
 }
 
@@ -176,14 +151,6 @@ mod tests {
         }
         assert_eq!(POLICY.decide(&Failure::Refused(String::new()), 1, 0.0), Retry::GiveUp);
         assert_eq!(POLICY.decide(&Failure::Unreadable, 12, 0.0), Retry::After(Duration::ZERO));
-    }
-
-    #[test]
-    fn a_backoff_that_begins_with_zero_grows() {
-        let backoff = ExponentialBackoff { first: Duration::ZERO, longest: 3 * SECOND };
-        assert_eq!([1, 2, 3, 4].map(|failures| backoff.after(failures).as_secs()), [0, 1, 2, 3]);
-        let none = ExponentialBackoff { longest: Duration::ZERO, ..backoff };
-        assert_eq!(none.after(9), Duration::ZERO);
     }
 
     #[test]

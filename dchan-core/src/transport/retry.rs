@@ -2,6 +2,11 @@
 
 use std::{io, time::Duration};
 
+use crate::backoff::ExponentialBackoff;
+
+const BACKOFF: ExponentialBackoff =
+    ExponentialBackoff { first: Duration::from_millis(1), longest: Duration::from_millis(50) };
+
 /// EBADF, EINVAL and ENOTSOCK: the socket is closed, or was never listening.
 const DEAD_SOCKET_ERRNOS: [i32; 3] = if cfg!(windows) {
     [10009, 10022, 10038]
@@ -33,13 +38,11 @@ const DEAD_SOCKET_ERRNOS: [i32; 3] = if cfg!(windows) {
 /// ```
 #[derive(Debug, Default)]
 pub struct SocketRetry {
-    pause: Duration,
+    /// The number of consecutive errors.
+    errors: u32,
 }
 
 impl SocketRetry {
-    const MIN_BACKOFF: Duration = Duration::from_millis(1);
-    const MAX_BACKOFF: Duration = Duration::from_millis(50);
-
     /// Returns how long to wait after this error, or `None` if the socket or its runtime is no longer usable.
     ///
     /// The delay starts at 1 ms and doubles with each consecutive error, up to 50 ms.
@@ -50,18 +53,18 @@ impl SocketRetry {
             return None;
         }
 
-        self.pause = (self.pause * 2).clamp(Self::MIN_BACKOFF, Self::MAX_BACKOFF);
-        Some(self.pause)
+        self.errors = self.errors.saturating_add(1);
+        Some(BACKOFF.after(self.errors))
     }
 
     /// Returns whether there have been enough consecutive errors that they should be logged.
     pub fn is_stuck(&self) -> bool {
-        self.pause == Self::MAX_BACKOFF
+        BACKOFF.after(self.errors) == BACKOFF.longest
     }
 
     /// Resets the backoff after a successful operation.
     pub fn on_success(&mut self) {
-        self.pause = Duration::ZERO;
+        self.errors = 0;
     }
 }
 
@@ -74,14 +77,14 @@ mod tests {
         let (mut ended, mut retry) = (Vec::new(), SocketRetry::default());
         for code in 1..134 {
             match retry.after(&io::Error::from_raw_os_error(code)) {
-                Some(pause) => assert!(pause >= SocketRetry::MIN_BACKOFF, "{code}"),
+                Some(pause) => assert!(pause >= BACKOFF.first, "{code}"),
                 None => ended.push(code),
             }
         }
         assert_eq!(ended, DEAD_SOCKET_ERRNOS);
         assert!(retry.is_stuck());
         retry.on_success();
-        assert_eq!(retry.after(&io::Error::from_raw_os_error(113)), Some(SocketRetry::MIN_BACKOFF));
+        assert_eq!(retry.after(&io::Error::from_raw_os_error(113)), Some(BACKOFF.first));
         assert_eq!(retry.after(&io::Error::other("the runtime is shutting down")), None);
     }
 }

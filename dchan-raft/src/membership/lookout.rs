@@ -10,7 +10,10 @@
 
 use std::{mem, ops::Bound, sync::Arc, time::Duration};
 
-use dchan_core::{Addr, NodeId, internal::ADDRESS_CLAIM};
+use dchan_core::{
+    Addr, NodeId,
+    internal::{ADDRESS_CLAIM, retry::ExponentialBackoff},
+};
 use futures::future::join_all;
 
 use crate::{
@@ -50,17 +53,17 @@ async fn look_for_leader_and_second_cluster(shared: &Shared) {
 
 /// Notifies the former founders while this node leads a recovered cluster, with exponential backoff.
 async fn look_for_former_founders(shared: &Shared) {
-    let first_pause = shared.config.times.lease * 2;
-    let max_pause = MAX_NOTICE_PAUSE.max(first_pause);
-    let mut pause = first_pause;
+    let first = shared.config.times.lease * 2;
+    let backoff = ExponentialBackoff { first, longest: MAX_NOTICE_PAUSE.max(first) };
+    let mut round: u32 = 1;
     loop {
-        shared.timers.sleep(pause).await;
+        shared.timers.sleep(backoff.after(round)).await;
 
         if shared.view().leader == Some(shared.me.id) && shared.peers.epoch().is_recovered() {
             notify_former_founders(shared).await;
-            pause = (pause * 2).min(max_pause);
+            round = round.saturating_add(1);
         } else {
-            pause = first_pause;
+            round = 1;
         }
     }
 }

@@ -5,10 +5,11 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
+use dchan_core::internal::retry::ExponentialBackoff;
 use tokio::time::Instant;
 
-const FIRST_PAUSE: Duration = Duration::from_millis(50);
-const LONGEST_PAUSE: Duration = Duration::from_secs(1);
+const BACKOFF: ExponentialBackoff =
+    ExponentialBackoff { first: Duration::from_millis(50), longest: Duration::from_secs(1) };
 /// A hold ends when its destination has refused no row for this long, plus the time between two polls.
 const LIFETIME: Duration = Duration::from_secs(3);
 /// The number of holds that the metrics name.
@@ -21,11 +22,18 @@ pub(crate) struct Holds(BTreeMap<String, Hold>);
 struct Hold {
     reason: String,
     refused_at: Instant,
-    pause: Duration,
+    /// The number of consecutive refusals, which sets the pause. With 0, the pause has been ended.
+    refusals: u32,
     /// The number of rows that the destination has taken since.
     taken: i64,
     /// The log has this reason.
     is_announced: bool,
+}
+
+impl Hold {
+    fn is_paused(&self) -> bool {
+        self.refusals > 0 && self.refused_at.elapsed() < BACKOFF.after(self.refusals)
+    }
 }
 
 impl Holds {
@@ -33,7 +41,7 @@ impl Holds {
     pub(crate) fn allowance(&self, destination: &str) -> i64 {
         match self.0.get(destination) {
             None => i64::MAX,
-            Some(hold) if hold.refused_at.elapsed() < hold.pause => 0,
+            Some(hold) if hold.is_paused() => 0,
             Some(hold) => hold.taken + 1,
         }
     }
@@ -52,20 +60,20 @@ impl Holds {
 
     pub(crate) fn on_refused(&mut self, destination: String, reason: String) {
         let earlier = self.0.get(&destination);
-        let pause = match earlier {
-            Some(hold) if hold.taken == 0 => (2 * hold.pause).clamp(FIRST_PAUSE, LONGEST_PAUSE),
-            _ => FIRST_PAUSE,
+        let refusals = match earlier {
+            Some(hold) if hold.taken == 0 => hold.refusals.saturating_add(1),
+            _ => 1,
         };
         let is_announced = earlier.is_some_and(|hold| hold.is_announced && hold.reason == reason);
 
-        let hold = Hold { reason, refused_at: Instant::now(), pause, taken: 0, is_announced };
+        let hold = Hold { reason, refused_at: Instant::now(), refusals, taken: 0, is_announced };
         self.0.insert(destination, hold);
     }
 
     /// Lets the next pass offer a row to each destination.
     pub(crate) fn end_pauses(&mut self) {
         for hold in self.0.values_mut() {
-            hold.pause = Duration::ZERO;
+            hold.refusals = 0;
         }
     }
 

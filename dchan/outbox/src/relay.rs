@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use dchan_core::Node;
+use dchan_core::{Node, internal::retry::ExponentialBackoff};
 use dchan_jobs::internal::{OrderedPusher, Replicated};
 use tokio::{sync::watch, time::Instant};
 use tracing::warn;
@@ -28,9 +28,9 @@ const FEW_ERRORS: u64 = 100;
 /// How often they are counted if they are more.
 const COUNT_PERIOD: Duration = Duration::from_secs(2);
 
-/// The range of the pause after a fault, which doubles while the faults go on.
-const FIRST_PAUSE: Duration = Duration::from_millis(100);
-const LONGEST_PAUSE: Duration = Duration::from_secs(2);
+/// The pause after a fault.
+const BACKOFF: ExponentialBackoff =
+    ExponentialBackoff { first: Duration::from_millis(100), longest: Duration::from_secs(2) };
 
 /// Where a relay reads, and how often.
 pub(crate) struct Source {
@@ -53,7 +53,8 @@ pub(crate) struct Relay<'a> {
 
 /// What a relay remembers of its faults.
 struct Recovery {
-    pause: Duration,
+    /// The number of faults since the last whole round.
+    faults: u32,
     last_server: Option<Server>,
     /// The server that last left a statement unanswered.
     suspect: Option<Server>,
@@ -110,7 +111,7 @@ impl<'a> Relay<'a> {
             responder: relays.join(),
             next_count: Instant::now(),
             recovery: Recovery {
-                pause: FIRST_PAUSE,
+                faults: 0,
                 last_server: None,
                 suspect: None,
                 cannot_push: false,
@@ -135,8 +136,8 @@ impl<'a> Relay<'a> {
                 self.recovery.suspect = self.recovery.last_server.take();
             }
 
-            let pause = self.recovery.pause;
-            self.recovery.pause = LONGEST_PAUSE.min(2 * pause);
+            self.recovery.faults = self.recovery.faults.saturating_add(1);
+            let pause = BACKOFF.after(self.recovery.faults);
             self.pause_until(Instant::now() + pause).await;
         }
     }
@@ -300,7 +301,7 @@ impl<'a> Relay<'a> {
     }
 
     fn on_round(&mut self, round: &Round) {
-        self.recovery.pause = FIRST_PAUSE;
+        self.recovery.faults = 0;
         self.holds.expire(self.source.poll);
         self.status.set_holds(&mut self.holds);
 

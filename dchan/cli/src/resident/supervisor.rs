@@ -14,6 +14,7 @@ use std::{io, mem, pin::pin, process::ExitStatus, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use dchan::JobId;
+use dchan_core::internal::retry::ExponentialBackoff;
 use tokio::{
     sync::{mpsc, watch},
     time::{Instant, MissedTickBehavior, interval, sleep},
@@ -38,9 +39,9 @@ use crate::{
     subprocess::{JobRunner, KEEP_RUNNING, MAX_JOB_REASON, Outcome, describe_exit},
 };
 
-/// The range of the pause before a restart. After a process that has answered for a task, the pause is the shortest again.
-const MIN_BACKOFF: Duration = Duration::from_millis(100);
-const MAX_BACKOFF: Duration = Duration::from_secs(10);
+/// The pause before a restart. After a process that has answered for a task, the pause is the shortest again.
+const BACKOFF: ExponentialBackoff =
+    ExponentialBackoff { first: Duration::from_millis(100), longest: Duration::from_secs(10) };
 /// How often cancellations and time limits are checked.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// How long a command may take until it first reads its stdin, before time limits and the time after a cancellation
@@ -175,14 +176,14 @@ impl Supervisor {
     /// answer goes to the channel `stdout`, to be printed.
     async fn keep_running(mut self, first: Child, stdout: mpsc::Sender<Bytes>) {
         let mut spawned = Ok(first);
-        let mut backoff = MIN_BACKOFF;
+        let mut recent_ends: u32 = 0;
 
         loop {
             match spawned {
                 Ok(child) => {
                     let has_answered = self.supervise(child, &stdout).await;
                     if has_answered {
-                        backoff = MIN_BACKOFF;
+                        recent_ends = 0;
                     }
                 }
                 Err(error) => {
@@ -192,13 +193,13 @@ impl Supervisor {
                 }
             }
 
-            self.pause(backoff).await;
+            recent_ends = recent_ends.saturating_add(1);
+            self.pause(BACKOFF.after(recent_ends)).await;
             if self.phases.closed.is_cancelled() {
                 break;
             }
 
             spawned = self.spawn_process();
-            backoff = (backoff * 2).min(MAX_BACKOFF);
         }
 
         // No process follows, so the remaining tasks are given back, including those that are still in the channel.
