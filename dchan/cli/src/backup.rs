@@ -7,8 +7,8 @@ use std::{
 };
 
 use anyhow::anyhow;
-use dchan::{Backup, BackupError, BackupSummary, Node, QueueError, internal};
-use dchan_jobs::internal::copy_backup;
+use dchan::{Backup, BackupError, BackupSummary, Node, QueueError};
+use dchan_jobs::internal::{check_backup, copy_backup};
 use tempfile::TempPath;
 use tokio::task::spawn_blocking;
 
@@ -88,7 +88,7 @@ pub(crate) async fn restore(args: RestoreArgs, stop: Stop) -> Result<Exit, Failu
     let file = copy.as_deref().unwrap_or(given);
 
     if args.check {
-        let checking = internal::check_backup(file.into(), args.queues);
+        let checking = check_backup(file.into(), args.queues);
         let checked = stop.interrupt(checking, "stopped before it was done").await?;
         let (summary, queues) = checked.map_err(|error| file_failure(error, name))?;
 

@@ -9,8 +9,8 @@ use std::{
 };
 
 use anyhow::anyhow;
-use dchan::{JobId, JobState, Namespace, internal::ExportedJob};
-use dchan_jobs::internal::{Client, Condition, ExportedOrError, Scan, Selection};
+use dchan::{JobId, JobState, Namespace};
+use dchan_jobs::internal::{Client, Condition, ExportedJob, ExportedOrError, Scan, Selection};
 use futures::future::join;
 use tokio::{sync::mpsc, task::spawn_blocking};
 use tracing::{error, warn};

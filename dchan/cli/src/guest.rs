@@ -5,10 +5,8 @@
 
 use std::path::Path;
 
-use dchan::{
-    internal::StoppedQueues,
-    raft::{DataDirError, Recovery, RecoveryError},
-};
+use dchan::raft::{DataDirError, Recovery, RecoveryError};
+use dchan_jobs::internal::StoppedQueues;
 use tracing::warn;
 
 use crate::{

@@ -6,11 +6,8 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use bytes::Bytes;
-use dchan::{
-    JobId, JobStatus, Namespace, Node, PushOutcome,
-    internal::{self, ExportedJob},
-};
-use dchan_jobs::internal::{ClientError, stop_list};
+use dchan::{JobId, JobStatus, Namespace, Node, PushOutcome, internal::queue_client};
+use dchan_jobs::internal::{ClientError, ExportedJob, stop_list};
 use futures::{FutureExt, future::join};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tracing::warn;
@@ -154,7 +151,8 @@ impl Destination {
     /// Pushes a job. It takes its place among the pushes when the future is first polled.
     async fn add(&self, job: ExportedJob) -> Result<Imported, NotPushed> {
         let own_id = job.id;
-        let outcome = internal::import(&self.node, &self.queue, job, self.remember).await?;
+        let importing = queue_client(&self.node).import(&self.queue, job, self.remember);
+        let outcome = importing.await.map_err(|error| error.for_push(()))?;
         let PushOutcome::Known { id, state } = outcome else {
             return Ok(Imported::Added);
         };
@@ -218,6 +216,6 @@ impl Destination {
     }
 
     async fn status_of(&self, id: JobId) -> Result<JobStatus, ClientError> {
-        internal::queue_client(&self.node).job_status(&self.queue, id).await
+        queue_client(&self.node).job_status(&self.queue, id).await
     }
 }

@@ -7,12 +7,8 @@ use std::{
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use bytes::Bytes;
-use dchan::{
-    Headers, JobState, Priority,
-    core::StoredMessage,
-    internal::{ExportedJob, job_id},
-};
-use dchan_jobs::internal::{Background, JobCause, MAX_TEXT_LEN, Retries, check_topic};
+use dchan::{Headers, JobState, Priority, core::StoredMessage, internal::job_id};
+use dchan_jobs::internal::{Background, ExportedJob, JobCause, MAX_TEXT_LEN, Retries, check_topic};
 use dchan_report::internal::BOM;
 use serde::{Deserialize, Serialize, de::IgnoredAny};
 

@@ -2,11 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use dchan::{
-    JobId, JobStatus, Namespace, Node, QueueError,
-    internal::{self, JobView},
-};
-use dchan_jobs::internal::{JobCause, WorkerSearch};
+use dchan::{JobId, JobStatus, Namespace, Node, QueueError, internal::queue_client};
+use dchan_jobs::internal::{JobCause, JobView, WorkerSearch};
 use dchan_report::internal::Text;
 use serde::Serialize;
 
@@ -65,10 +62,12 @@ pub(crate) async fn show(
     id: JobId,
     as_json: bool,
 ) -> Result<Option<String>, QueueError> {
+    let client = queue_client(node);
+
     // The content is read before the state, so that a job that ends in between is shown as ended, and not as a job
     // without content.
-    let content = internal::read_job(node, queue, id).await?;
-    let Some(found) = internal::find_job(node, queue, id).await? else {
+    let content = client.read(queue, id).await?;
+    let Some(found) = client.find(Some(queue.clone()), id).await?.pop() else {
         return Ok(None);
     };
 

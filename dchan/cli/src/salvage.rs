@@ -6,8 +6,7 @@ use std::{
 };
 
 use anyhow::anyhow;
-use dchan::internal::StoppedQueues;
-use dchan_jobs::internal::LocalDir;
+use dchan_jobs::internal::{LocalDir, StoppedQueues};
 use tokio::task::spawn_blocking;
 use tracing::warn;
 

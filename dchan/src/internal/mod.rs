@@ -5,13 +5,9 @@ mod queues;
 
 #[cfg(feature = "fuzzing")]
 pub use dchan_jobs::internal::fuzzing;
-#[cfg(feature = "queue")]
-pub use dchan_jobs::internal::{ExportedJob, FoundJob, JobView, StoppedQueues, check_backup};
 
 #[cfg(feature = "queue")]
-pub use self::queues::{
-    find_job, has_replicated_queues, import, moves, queue_client, read_job, replicas, unopened,
-};
+pub use self::queues::{has_replicated_queues, moves, queue_client, replicas, unopened};
 #[cfg(all(feature = "http", feature = "queue"))]
 pub use crate::http::describe_batch;
 pub use crate::node_name::{check_node_name, name_with_addr, node_name};

@@ -1,11 +1,9 @@
 //! What the command line asks of the queues of a node, beyond the public API.
 
-use std::time::Duration;
-
-use dchan_core::{Headers, JobId, Namespace, NodeId, StoredMessage};
+use dchan_core::{Namespace, NodeId};
 use dchan_jobs::{
-    PushError, PushOutcome, QueueError, ReplicatedQueue,
-    internal::{Client, ExportedJob, FoundJob, replica_rows},
+    QueueError, ReplicatedQueue,
+    internal::{Client, replica_rows},
 };
 use dchan_report::internal::MoveReport;
 
@@ -19,25 +17,6 @@ pub fn moves(node: &Node) -> Vec<MoveReport> {
 /// Returns the node's client of the queues, which follows their leader.
 pub fn queue_client(node: &Node) -> &Client {
     node.replicated().client()
-}
-
-/// Returns what a queue knows of an id.
-pub async fn find_job(
-    node: &Node,
-    queue: &Namespace,
-    id: JobId,
-) -> Result<Option<FoundJob>, QueueError> {
-    let mut found = queue_client(node).find(Some(queue.clone()), id).await?;
-    Ok(found.pop())
-}
-
-/// Reads a job of a queue.
-pub async fn read_job(
-    node: &Node,
-    queue: &Namespace,
-    id: JobId,
-) -> Result<Option<(Headers, StoredMessage)>, QueueError> {
-    Ok(queue_client(node).read(queue, id).await?)
 }
 
 /// Returns whether the cluster has queues, or has had any. It needs no leader.
@@ -60,16 +39,4 @@ pub async fn replicas(node: &Node) -> Result<Option<(NodeId, Vec<CopyRow>)>, Que
 pub fn unopened(node: &Node, queue: &Namespace) -> ReplicatedQueue<()> {
     let core: &dchan_core::Node = node;
     ReplicatedQueue::new(queue.clone(), core.clone(), node.replicated().clone())
-}
-
-/// Adds an exported job to a queue, and keeps its id taken for the time `remember` after its end. Small jobs
-/// are added in the order in which their futures are first polled.
-pub async fn import(
-    node: &Node,
-    queue: &Namespace,
-    job: ExportedJob,
-    remember: Duration,
-) -> Result<PushOutcome, PushError<()>> {
-    let client = queue_client(node);
-    client.import(queue, job, remember).await.map_err(|error| error.for_push(()))
 }

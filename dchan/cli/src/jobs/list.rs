@@ -138,8 +138,8 @@ async fn view_if_running(
         return Ok(None);
     }
 
-    let found = internal::find_job(node, queue, job.id).await?;
-    Ok(found.and_then(|found| found.view))
+    let mut found = internal::queue_client(node).find(Some(queue.clone()), job.id).await?;
+    Ok(found.pop().and_then(|found| found.view))
 }
 
 /// Reads the payload of a job as text: the whole for JSON, and its beginning for a table.
@@ -171,7 +171,7 @@ async fn read_payload(
     queue: &Namespace,
     job: &QueueJob,
 ) -> Result<Option<String>, QueueError> {
-    let Some((_headers, message)) = internal::read_job(node, queue, job.id).await? else {
+    let Some((_headers, message)) = internal::queue_client(node).read(queue, job.id).await? else {
         return Ok(None);
     };
     let text = message.read::<Text>().ok();
