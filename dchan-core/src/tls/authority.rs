@@ -10,7 +10,11 @@ use rustls::pki_types::{CertificateDer, DnsName, UnixTime};
 use time::{Duration, OffsetDateTime};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-use super::{AuthorityError, pem::Pem, validity::Validity};
+use super::{
+    AuthorityError,
+    pem::{Pem, encode_certificates},
+    validity::Validity,
+};
 use crate::{
     base::{environment, secrets},
     transport::any_host,
@@ -101,7 +105,7 @@ impl Authority {
         let issuer = Issuer::from_ca_cert_der(own, key)
             .map_err(|source| AuthorityError::Unusable { what: "certificate", source })?;
         // The certificates are given to every node, so a key in the same text must be left out.
-        Ok(Self { certificate: pem.only_certificates(), issuer, validity })
+        Ok(Self { certificate: encode_certificates(&certificates), issuer, validity })
     }
 
     /// Issues a node certificate for the given hosts. It is valid for one year, or until the CA expires if that is

@@ -80,7 +80,7 @@ fn role_of(certificate: &CertificateDer<'_>) -> Option<Role> {
 
 /// Returns the key. A second one is refused, because `cat certs/*` would put the CA's key on every machine.
 fn only_key(pem: Pem<'_>) -> Result<PrivateKeyDer<'static>, TlsError> {
-    let keys = pem.count_keys();
+    let keys = pem.count_keys()?;
     if keys > 1 {
         let reason = format!("found {keys}; the key of the authority must never be in this file");
         return Err(pem.error("one private key", reason));

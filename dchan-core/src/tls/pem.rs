@@ -1,21 +1,18 @@
-//! Parses PEM files as they occur in practice: with byte-order marks, in UTF-16, indented, or joined without a newline.
+//! Finds the certificates and the key in a PEM text.
 //!
-//! This module only splits a file into *blocks*, each from one `BEGIN` to the next. rustls then decodes each block
-//! separately, so that no block can be skipped unnoticed.
+//! The crate `pem` parses it, and not rustls, which silently skips each block that it does not know or that does not begin
+//! its line. Such a block could be a CA certificate.
 
-use std::{borrow::Cow, str};
-
+use pem::{EncodeConfig, LineEnding, Pem as Block};
 use rustls::pki_types::{
     CertificateDer, PrivateKeyDer,
-    pem::{self, PemObject, SectionKind},
+    pem::{PemObject, SectionKind},
 };
 
 use super::TlsError;
 
-const BEGIN: &[u8] = b"BEGIN ";
-const DASHES: &[u8] = b"-----";
-/// The length at which a block's label is cut off.
-const MAX_LABEL_BYTES: usize = 64;
+/// Each block has this text once, even if it is cut off or has lost some dashes.
+const BEGIN: &[u8] = b"-BEGIN ";
 
 /// One of a node's PEM inputs.
 #[derive(Clone, Copy)]
@@ -31,23 +28,21 @@ impl Pem<'_> {
     /// certificate that would otherwise be silently ignored.
     pub(super) fn certificates(self) -> Result<Vec<CertificateDer<'static>>, TlsError> {
         const EXPECTED: &str = "certificates";
-        let text = self.text();
 
         let mut found = Vec::new();
-        for (index, block) in blocks(&text).iter().enumerate() {
-            match block.decode() {
-                Ok((SectionKind::Certificate, der)) => found.push(der.into()),
-                Ok((SectionKind::Crl, _)) => {
-                    let reason = "lists of revoked certificates are not supported";
-                    return Err(self.error(EXPECTED, block.describe_problem(index, reason)));
+        for (number, block) in (1..).zip(self.blocks(EXPECTED)?) {
+            let problem = match kind_of(&block) {
+                Some(SectionKind::Certificate) => {
+                    found.push(block.into_contents().into());
+                    continue;
                 }
+                Some(SectionKind::Crl) => "lists of revoked certificates are not supported",
                 // The other kinds, such as keys and signing requests, cannot be CA certificates.
-                Ok(_) => {}
-                Err(_) if block.is_for_keys() => {}
-                Err(reason) => {
-                    return Err(self.error(EXPECTED, block.describe_problem(index, reason)));
-                }
-            }
+                Some(_) => continue,
+                None if is_private_key(&block) || block.tag().ends_with("PARAMETERS") => continue,
+                None => "of an unknown kind",
+            };
+            return Err(self.error(EXPECTED, describe(number, &block, problem)));
         }
 
         if found.is_empty() {
@@ -56,48 +51,37 @@ impl Pem<'_> {
         Ok(found)
     }
 
-    /// Returns the certificate blocks unchanged, without any keys that the input also contains.
-    pub(super) fn only_certificates(self) -> String {
-        let text = self.text();
-
-        let mut certificates = String::new();
-        for block in blocks(&text) {
-            if let Ok((SectionKind::Certificate, _)) = block.decode() {
-                certificates.push_str(&String::from_utf8_lossy(block.without_trailing_text()));
-                certificates.push('\n');
-            }
-        }
-        certificates
-    }
-
-    /// Returns the first private key. If there is none, the error names the first block that cannot be decoded, which
-    /// may be a key with a passphrase.
+    /// Returns the first private key. If none can be used, the error names the first one, which may have a passphrase.
     pub(super) fn private_key(self) -> Result<PrivateKeyDer<'static>, TlsError> {
         const EXPECTED: &str = "a private key";
-        let text = self.text();
 
         let mut first_problem = None;
-        for (index, block) in blocks(&text).iter().enumerate() {
-            match block.decode() {
-                Ok((kind, der)) => {
-                    if let Some(key) = PrivateKeyDer::from_pem(kind, der) {
-                        return Ok(key);
-                    }
-                }
-                Err(reason) => {
-                    first_problem.get_or_insert_with(|| block.describe_problem(index, reason));
-                }
+        for (number, block) in (1..).zip(self.blocks(EXPECTED)?) {
+            if !is_private_key(&block) {
+                continue;
             }
+
+            // In the older formats, only this header tells that a key has a passphrase.
+            let is_encrypted = block.headers().get("DEK-Info").is_some();
+            if !is_encrypted
+                && let Some(kind) = kind_of(&block)
+                && let Some(key) = PrivateKeyDer::from_pem(kind, block.contents().into())
+            {
+                return Ok(key);
+            }
+
+            let problem = "it has a passphrase, or is not in PKCS #1, PKCS #8 or SEC 1";
+            first_problem.get_or_insert_with(|| describe(number, &block, problem));
         }
 
         let reason = first_problem.unwrap_or_else(|| "there is none".into());
         Err(self.error(EXPECTED, reason))
     }
 
-    /// Returns the number of private keys, including those that cannot be read.
-    pub(super) fn count_keys(self) -> usize {
-        let text = self.text();
-        blocks(&text).iter().filter(|block| block.is_private_key()).count()
+    /// Returns the number of private keys, including those that cannot be used.
+    pub(super) fn count_keys(self) -> Result<usize, TlsError> {
+        let blocks = self.blocks("a private key")?;
+        Ok(blocks.into_iter().filter(is_private_key).count())
     }
 
     /// Returns the error for an input that lacks the `expected` content.
@@ -105,123 +89,48 @@ impl Pem<'_> {
         TlsError::Pem { what: self.what, expected, reason }
     }
 
-    /// Returns the text. Converts it if it is in UTF-16, which some Windows shells write.
-    fn text(&self) -> Cow<'_, [u8]> {
-        // UTF-16 is recognized by its byte-order mark.
-        let to_code_unit: fn([u8; 2]) -> u16 = match self.bytes {
-            [0xff, 0xfe, ..] => u16::from_le_bytes,
-            [0xfe, 0xff, ..] => u16::from_be_bytes,
-            _ => return Cow::Borrowed(self.bytes),
+    /// Returns all blocks. Fails if any of them is damaged.
+    fn blocks(self, expected: &'static str) -> Result<Vec<Block>, TlsError> {
+        // The parser ignores a block whose BEGIN or END it does not find.
+        let begun = self.bytes.windows(BEGIN.len()).filter(|window| *window == BEGIN).count();
+
+        // The parser's own errors quote the input, which may be a private key.
+        let reason = match pem::parse_many(self.bytes) {
+            _ if begun == 0 && self.bytes.contains(&0) => {
+                "it is in UTF-16 or in a binary format: save it as PEM in UTF-8"
+            }
+            Ok(blocks) if blocks.len() == begun => return Ok(blocks),
+            Ok(_) => "a block is cut off, or its BEGIN or END lacks dashes",
+            Err(_) => {
+                "a block is damaged: expected only base64, without a blank line, between a BEGIN and its END"
+            }
         };
-
-        let (pairs, _odd_byte) = self.bytes.as_chunks();
-        let code_units = pairs.iter().copied().map(to_code_unit);
-        let text: String = char::decode_utf16(code_units)
-            .map(|char| char.unwrap_or(char::REPLACEMENT_CHARACTER))
-            .collect();
-        Cow::Owned(text.into_bytes())
+        Err(self.error(expected, reason.into()))
     }
 }
 
-/// The text from one BEGIN to the next.
-struct Block<'a>(&'a [u8]);
-
-/// Splits the text at every BEGIN after a dash, wherever it is in its line.
-fn blocks(text: &[u8]) -> Vec<Block<'_>> {
-    let mut starts = Vec::new();
-    for begin in 1..text.len() {
-        let (before, rest) = text.split_at(begin);
-        if !rest.starts_with(BEGIN) || !before.ends_with(b"-") {
-            continue;
-        }
-
-        // The block starts at the dashes before BEGIN. It takes at most five, because the dashes that close the END of
-        // the previous block may directly precede them.
-        let dashes =
-            before.iter().rev().take(DASHES.len()).take_while(|byte| **byte == b'-').count();
-        starts.push(begin - dashes);
-    }
-
-    let mut blocks = Vec::new();
-    for (index, start) in starts.iter().enumerate() {
-        let end = starts.get(index + 1).copied().unwrap_or(text.len());
-        blocks.push(Block(&text[*start..end]));
-    }
-    blocks
+/// Returns certificates as a PEM text.
+pub(super) fn encode_certificates(certificates: &[CertificateDer<'_>]) -> String {
+    let config = EncodeConfig::new().set_line_ending(LineEnding::LF);
+    certificates
+        .iter()
+        .map(|der| pem::encode_config(&Block::new("CERTIFICATE", der.as_ref()), config))
+        .collect()
 }
 
-impl Block<'_> {
-    /// Returns the kind and the decoded content, or why the block cannot be decoded.
-    fn decode(&self) -> Result<(SectionKind, Vec<u8>), &'static str> {
-        // rustls requires BEGIN and END at the start of a line, so indentation is removed.
-        let lines: Vec<&[u8]> =
-            self.0.split(|byte| b"\r\n".contains(byte)).map(<[u8]>::trim_ascii).collect();
-        let trimmed = lines.join(&b'\n');
-
-        <(SectionKind, Vec<u8>)>::from_pem_slice(&trimmed).map_err(|error| describe(&error))
-    }
-
-    /// Returns the block up to the dashes that close its END line, or all of it if it has no such line.
-    fn without_trailing_text(&self) -> &[u8] {
-        const END: &[u8] = b"-----END ";
-        let Some(end) = find(self.0, END) else {
-            return self.0;
-        };
-
-        let label_start = end + END.len();
-        let Some(label_len) = find(&self.0[label_start..], DASHES) else {
-            return self.0;
-        };
-        &self.0[..label_start + label_len + DASHES.len()]
-    }
-
-    /// Returns the label after BEGIN, or `?` if that does not look like a label.
-    fn label(&self) -> &str {
-        let after_dashes = self.0.trim_ascii_start().strip_prefix(DASHES).unwrap_or(self.0);
-        let after_begin = after_dashes.strip_prefix(BEGIN).unwrap_or(after_dashes);
-        let end = after_begin.iter().position(|byte| b"-\r\n".contains(byte));
-        let label = &after_begin[..end.unwrap_or(after_begin.len())];
-
-        // If the closing dashes and the line break are missing, a key may directly follow the label. Errors show the
-        // label, so text with other characters than those of a label is withheld.
-        if !label.iter().all(|byte| matches!(byte, b'A'..=b'Z' | b'0'..=b'9' | b' ')) {
-            return "?";
-        }
-        str::from_utf8(&label[..label.len().min(MAX_LABEL_BYTES)]).unwrap_or("?")
-    }
-
-    /// Whether the label is that of a private key, in any format, with or without a passphrase.
-    fn is_private_key(&self) -> bool {
-        self.label().ends_with("PRIVATE KEY")
-    }
-
-    /// Whether the label is that of a private key, or of the curve parameters that some tools write before one. Such a
-    /// block may stand next to certificates even if it cannot be decoded.
-    fn is_for_keys(&self) -> bool {
-        self.is_private_key() || self.label().ends_with("PARAMETERS")
-    }
-
-    /// Describes which block cannot be used, and why. `index` counts the blocks from 0.
-    fn describe_problem(&self, index: usize, reason: &str) -> String {
-        format!("block {} ({:?}) cannot be used: {reason}", index + 1, self.label())
-    }
+/// Returns the kind of a block, if rustls knows its label.
+fn kind_of(block: &Block) -> Option<SectionKind> {
+    block.tag().as_bytes().try_into().ok()
 }
 
-/// Returns the offset at which `needle` first occurs in `haystack`.
-fn find(haystack: &[u8], needle: &[u8]) -> Option<usize> {
-    haystack.windows(needle.len()).position(|window| window == needle)
+/// Whether the label is that of a private key, in any format, with or without a passphrase.
+fn is_private_key(block: &Block) -> bool {
+    block.tag().ends_with("PRIVATE KEY")
 }
 
-/// Says why a block cannot be decoded. The error's own text quotes the input, which may be a private key.
-fn describe(error: &pem::Error) -> &'static str {
-    match error {
-        pem::Error::NoItemsFound => "of an unknown kind",
-        pem::Error::IllegalSectionStart { .. } | pem::Error::MissingSectionEnd { .. } => {
-            "its BEGIN and its END must each be a whole line: it may be cut off, or have lost its line breaks"
-        }
-        pem::Error::Base64Decode(_) => "its content is not base64",
-        _ => "it is malformed",
-    }
+/// Says which block cannot be used, and why. Numbers begin at 1.
+fn describe(number: usize, block: &Block, problem: &str) -> String {
+    format!("block {number} ({:?}) cannot be used: {problem}", block.tag())
 }
 
 #[cfg(test)]
@@ -232,10 +141,6 @@ mod tests {
     fn certificates(pem: impl AsRef<[u8]>) -> Result<usize, String> {
         let pem = Pem { what: "the authority", bytes: pem.as_ref() };
         pem.certificates().map(|all| all.len()).map_err(|error| error.to_string())
-    }
-
-    fn utf16(text: &str, unit: fn(u16) -> [u8; 2]) -> Vec<u8> {
-        "\u{feff}".encode_utf16().chain(text.encode_utf16()).flat_map(unit).collect()
     }
 
     #[test]
@@ -254,25 +159,34 @@ mod tests {
             indented.join("\n"),
         ] {
             assert_eq!(certificates(&joined), Ok(2), "{joined}");
-            assert_eq!(certificates(utf16(&joined, u16::to_le_bytes)), Ok(2), "{joined}");
-            assert_eq!(certificates(utf16(&joined, u16::to_be_bytes)), Ok(2), "{joined}");
         }
     }
 
     #[test]
-    fn a_block_that_cannot_count_is_an_error_with_its_number() {
+    fn utf_16_is_refused_by_name() {
+        let text = format!("\u{feff}{}", Authority::new().unwrap().certificate_pem());
+        let wide: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        assert!(certificates(wide).unwrap_err().contains("UTF-16"));
+    }
+
+    #[test]
+    fn a_block_that_cannot_count_is_an_error() {
         let authority = Authority::new().unwrap();
         let good = authority.certificate_pem();
         for (bad, why) in [
-            (good.replace("CERTIFICATE", "TRUSTED CERTIFICATE"), "\"TRUSTED CERTIFICATE\""),
+            (
+                good.replace("CERTIFICATE", "TRUSTED CERTIFICATE"),
+                "block 2 (\"TRUSTED CERTIFICATE\")",
+            ),
             (good.replace("CERTIFICATE", "X509 CRL"), "revoked"),
-            (good.replace("-----END", "----END"), "cannot be used"),
-            (good.replace("-----BEGIN", "----BEGIN"), "cannot be used"),
-            (good.replace('M', "!"), "cannot be used"),
-            (good[..good.len() / 2].to_owned(), "cannot be used"),
+            (good.replace("-----END", "----END"), "lacks dashes"),
+            (good.replace("-----BEGIN", "----BEGIN"), "lacks dashes"),
+            (good.replace('M', "!"), "base64"),
+            (good[..good.len() / 2].to_owned(), "cut off"),
         ] {
             let said = certificates(format!("{good}{bad}")).unwrap_err();
-            assert!(said.contains("block 2") && said.contains(why), "{said}");
+            assert!(said.contains(why), "{said}");
+            certificates(format!("{good}{bad}\n{good}")).unwrap_err();
         }
         assert!(certificates("").unwrap_err().ends_with("there is none"));
         assert_eq!(
@@ -291,5 +205,10 @@ mod tests {
         let locked = authority.key_pem().replace("PRIVATE", "ENCRYPTED PRIVATE");
         let said = key(&locked).unwrap_err().to_string();
         assert!(said.contains("\"ENCRYPTED PRIVATE KEY\""), "{said}");
+
+        let headers = "KEY-----\nProc-Type: 4,ENCRYPTED\nDEK-Info: AES-128-CBC,00\n\n";
+        let older = authority.key_pem().replace('\r', "").replacen("KEY-----\n", headers, 1);
+        let said = key(&older).unwrap_err().to_string();
+        assert!(said.contains("passphrase"), "{said}");
     }
 }

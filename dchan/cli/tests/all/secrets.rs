@@ -22,13 +22,19 @@ fn assert_hidden(key: &str, text: &str) {
 
 /// Returns the forms in which a key ends up in a variable or a file.
 fn forms(key: &str) -> Vec<String> {
+    [readable_forms(key), damaged_forms(key)].concat()
+}
+
+/// Returns a key that has only lost line breaks.
+fn readable_forms(key: &str) -> Vec<String> {
+    vec![key.replace('\n', " "), key.replace('\n', ""), key.replace("KEY-----\n", "KEY----- ")]
+}
+
+fn damaged_forms(key: &str) -> Vec<String> {
     let body: String = key.lines().filter(|line| !line.starts_with('-')).collect();
     vec![
         key.replace('\n', "\\n"),
-        key.replace('\n', " "),
-        key.replace('\n', ""),
         key.replace("-----\n", " "),
-        key.replace("KEY-----\n", "KEY----- "),
         key.replace("-----END", "----END"),
         BASE64_STANDARD.encode(key),
         body,
@@ -46,17 +52,26 @@ fn the_library_shows_no_key() {
     assert_hidden(&authority.key_pem(), &format!("{authority:?}"));
     assert_hidden(key, &format!("{:?}", Tls::from_identity_file(key).unwrap_err()));
 
+    for form in readable_forms(key) {
+        Tls::from_pem(ca, issued.certificate_pem(), &form).unwrap();
+    }
     for form in forms(key) {
-        let identity = format!("{ca}{}{form}", issued.certificate_pem());
         for error in [
-            Tls::from_pem(ca, issued.certificate_pem(), &form).unwrap_err(),
             Tls::from_pem(&form, issued.certificate_pem(), key).unwrap_err(),
-            Tls::from_identity_pem(identity).unwrap_err(),
             Tls::from_identity_file(&form).unwrap_err(),
         ] {
             assert_hidden(key, &format!("{error} {error:?}"));
         }
         assert_hidden(key, &format!("{:?}", Authority::from_pem(ca, &form).unwrap_err()));
+    }
+    for form in damaged_forms(key) {
+        let identity = format!("{ca}{}{form}", issued.certificate_pem());
+        for error in [
+            Tls::from_pem(ca, issued.certificate_pem(), &form).unwrap_err(),
+            Tls::from_identity_pem(identity).unwrap_err(),
+        ] {
+            assert_hidden(key, &format!("{error} {error:?}"));
+        }
     }
 }
 
