@@ -1,7 +1,7 @@
 # The command `dchan`, as an image: docker build -t dchan .
 FROM rust:1.100-bookworm AS build
 COPY . /src
-RUN cargo install --locked --path /src/dchan --root /out
+RUN cargo install --locked --path /src/dchan/cli --root /out
 
 FROM debian:bookworm-slim
 # An outbox with `sslmode=verify-full` trusts these authorities. Debian keeps no old versions, so none is pinned.

@@ -94,7 +94,7 @@ jobs:
           sudo apt-get install --yes musl-tools
           echo "CC_${TRIPLE//-/_}=musl-gcc" >>"$GITHUB_ENV"
       - name: Build
-        run: cargo build --locked --release --package dchan --bin dchan --target "$TRIPLE"
+        run: cargo build --locked --release --package dchan-cli --target "$TRIPLE"
       - name: Check that the command runs, and has the version of the tag
         run: |
           "target/$TRIPLE/release/dchan" --version | grep -wF "dchan ${GITHUB_REF_NAME#v}"
