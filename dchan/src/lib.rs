@@ -61,20 +61,26 @@
 //! |---|---|---|
 //! | `grpc` | yes | The gRPC transport, which nodes use by default, and the modules `grpc` and `tls`. |
 //! | `mount` | no | The feature `grpc`, and `GrpcTransport::mounted`, with which a node shares the application's tonic or axum server. |
-//! | `quic` | yes | The QUIC transport ([`Builder::quic`]), and the modules `quic` and `tls`. Nodes use it by default if `grpc` is disabled. |
+//! | `quic` | no | The QUIC transport ([`Builder::quic`]), and the modules `quic` and `tls`. Nodes use it by default if `grpc` is disabled. |
 //! | `raft` | yes | The Raft membership, which nodes use by default, and the module `raft`. |
 //! | `queue` | yes | Durable job [queues](Node::jobs) on disk. |
 //! | `cron` | yes | Schedules by cron expression, with time zones. It includes `queue`. |
-//! | `http` | yes | An HTTP server for health probes, Prometheus metrics, a status page, and programs in other languages. |
-//! | `postgres` | yes | The relay of an [outbox](Node::outbox) in PostgreSQL. It includes `queue`. |
-//! | `cli` | yes | The `dchan` binary, and the features `grpc`, `raft`, `queue`, `cron`, `http` and `postgres`. The binary supports QUIC if `quic` is enabled as well. |
-//! | `full` | yes | The features `grpc`, `quic`, `raft`, `queue`, `cron`, `http`, `postgres` and `cli`. |
+//! | `http` | no | An HTTP server for health probes, Prometheus metrics, a status page, and programs in other languages. |
+//! | `postgres` | no | The relay of an [outbox](Node::outbox) in PostgreSQL. It includes `queue`. |
+//! | `full` | no | The default features, and `quic`, `http` and `postgres`. |
 //! | `opentelemetry` | no | Spans for messages, jobs and calls, which continue the traces of `tracing-opentelemetry` across processes. |
 //!
 //! If both `grpc` and `quic` are disabled, you must pass a [`Transport`] to the builder. If `raft` is disabled, you
-//! must pass a [`Membership`].
+//! must pass a [`Membership`]. The command `dchan` is in the crate `dchan-cli`.
 
 #![cfg_attr(docsrs, feature(doc_cfg))]
+#![cfg_attr(
+    not(all(feature = "http", feature = "postgres", feature = "quic")),
+    allow(
+        rustdoc::broken_intra_doc_links,
+        reason = "links also lead to the items of other features"
+    )
+)]
 
 mod builder;
 pub mod call;

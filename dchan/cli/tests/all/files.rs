@@ -65,7 +65,7 @@ fn a_file_arrives_as_it_is() {
     through_three_processes(20_000, &[]);
 }
 
-/// `cargo test --release -p dchan --test all -- --ignored --nocapture a_million`
+/// `cargo test --release -p dchan-cli --test all -- --ignored --nocapture a_million`
 #[test]
 #[ignore = "a minute in a debug build"]
 fn a_million_lines_arrive_as_they_are() {
