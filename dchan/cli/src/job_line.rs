@@ -9,7 +9,7 @@ use base64::{Engine, prelude::BASE64_STANDARD};
 use bytes::Bytes;
 use dchan::{Headers, JobState, Priority, core::StoredMessage, internal::job_id};
 use dchan_jobs::internal::{Background, ExportedJob, JobCause, MAX_TEXT_LEN, Retries, check_topic};
-use dchan_report::internal::BOM;
+use dchan_report::internal::without_bom;
 use serde::{Deserialize, Serialize, de::IgnoredAny};
 
 use crate::{
@@ -213,7 +213,7 @@ fn background_of(line: &JobLine) -> Result<Background, String> {
 /// Returns whether a text begins with a job of an export, of any release and whether or not it could be imported.
 pub(crate) fn is_exported_job(text: &[u8]) -> bool {
     // `jq -s` puts the jobs into an array.
-    let text = text.strip_prefix(BOM).unwrap_or(text).trim_ascii_start();
+    let text = without_bom(text).trim_ascii_start();
     let text = text.strip_prefix(b"[").unwrap_or(text).trim_ascii_start();
 
     // This spares nearly all other texts from being parsed.

@@ -6,6 +6,7 @@ pub use crate::json::{
     check_integers, fits_64_bits, numbers_in,
 };
 pub use crate::{
+    bom::without_bom,
     bytes::ByteSize,
     command::CommandReport,
     job_cause::JobCause,

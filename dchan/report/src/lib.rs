@@ -5,6 +5,7 @@
 //! release.
 
 mod batch_row;
+mod bom;
 mod bytes;
 mod command;
 mod copies;

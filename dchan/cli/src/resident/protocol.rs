@@ -7,7 +7,7 @@ use std::{collections::HashMap, time::Duration};
 
 use bytes::Bytes;
 use dchan::{Headers, JobId};
-use dchan_report::internal::{BOM, JsonText};
+use dchan_report::internal::{JsonText, without_bom};
 use serde_json::{Value, value::RawValue};
 
 use crate::{escape::Excerpt, subprocess::Outcome};
@@ -75,7 +75,7 @@ pub(super) fn parse(line: &[u8]) -> OutputLine {
         return OutputLine::Output;
     }
 
-    let json = line.strip_prefix(BOM).unwrap_or(line);
+    let json = without_bom(line);
     let value: Value = match serde_json::from_slice(json) {
         Ok(value) => value,
         Err(error) => return OutputLine::Garbled(error.to_string()),

@@ -1,8 +1,12 @@
 //! The variables of the process, and the places where libpq looks for its files.
 
-use std::{collections::BTreeMap, path::PathBuf};
+use std::{
+    collections::BTreeMap,
+    fs, io,
+    path::{Path, PathBuf},
+};
 
-use dchan_report::internal::BOM;
+use dchan_report::internal::without_bom;
 
 /// The directory for certificates, the password file and the service file, below [`Environment::home`].
 #[cfg(not(windows))]
@@ -83,9 +87,18 @@ pub(super) fn unwrapped(value: &[u8]) -> &[u8] {
     }
 }
 
+/// Reads a file of passwords or services.
+pub(super) fn read_text(file: &Path) -> io::Result<Vec<u8>> {
+    let text = fs::read(file)?;
+    if text.contains(&0) {
+        return Err(io::Error::new(io::ErrorKind::InvalidData, "expected UTF-8, and not UTF-16"));
+    }
+    Ok(text)
+}
+
 /// Returns the lines of a file with their numbers, however an editor has begun it and ended them.
 pub(super) fn lines(text: &[u8]) -> impl Iterator<Item = (&[u8], usize)> {
-    let text = text.strip_prefix(BOM).unwrap_or(text);
+    let text = without_bom(text);
     let end = if text.contains(&b'\n') { b'\n' } else { b'\r' };
     let lines = text.split(move |byte| *byte == end);
     lines.map(|line| line.strip_suffix(b"\r").unwrap_or(line)).zip(1..)

@@ -8,7 +8,7 @@ use std::{
 use dchan_core::internal::secrets;
 
 use super::{
-    environment::{Environment, lines, unwrapped},
+    environment::{Environment, lines, read_text, unwrapped},
     parameters::Parameters,
 };
 
@@ -83,11 +83,7 @@ fn read_private(file: &Path) -> Result<Vec<u8>, String> {
         return Err("other users have access to it, so run `chmod 600` on it".into());
     }
 
-    let text = fs::read(file).map_err(|error| error.to_string())?;
-    if text.contains(&0) {
-        return Err("expected UTF-8, and not UTF-16".into());
-    }
-    Ok(text)
+    read_text(file).map_err(|error| error.to_string())
 }
 
 /// Returns the password of a line `HOST:PORT:DATABASE:USER:PASSWORD`, if each other field is `*` or that of the login.

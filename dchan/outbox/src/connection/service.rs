@@ -2,12 +2,12 @@
 
 use std::{io::ErrorKind, path::PathBuf};
 
-use super::environment::lines;
+use super::environment::{lines, read_text};
 
 /// Returns the pairs of a service, from the first of these files that defines it.
 pub(super) fn read(name: &str, files: &[PathBuf]) -> Result<Vec<(String, String)>, String> {
     for file in files {
-        let text = match std::fs::read(file) {
+        let text = match read_text(file) {
             Ok(text) => text,
             Err(error) if error.kind() == ErrorKind::NotFound => continue,
             Err(error) => return Err(format!("cannot read {file:?}: {error}")),
@@ -16,7 +16,9 @@ pub(super) fn read(name: &str, files: &[PathBuf]) -> Result<Vec<(String, String)
         match section(&text, name) {
             Ok(Some(pairs)) => return Ok(pairs),
             Ok(None) => {}
-            Err(line) => return Err(format!("expected keyword=value in line {line} of {file:?}")),
+            Err(line) => {
+                return Err(format!("expected keyword=value in UTF-8 in line {line} of {file:?}"));
+            }
         }
     }
     Err(format!("it is not defined in {files:?}: name its file in PGSERVICEFILE"))
@@ -32,14 +34,15 @@ fn section(text: &[u8], name: &str) -> Result<Option<Vec<(String, String)>>, usi
 
     let mut pairs = Vec::new();
     for (line, number) in lines {
-        let line = String::from_utf8_lossy(line.trim_ascii());
-        if line.starts_with('[') {
+        let line = line.trim_ascii();
+        if line.starts_with(b"[") {
             break;
         }
-        if line.is_empty() || line.starts_with('#') {
+        if line.is_empty() || line.starts_with(b"#") {
             continue;
         }
 
+        let line = str::from_utf8(line).map_err(|_| number)?;
         let (keyword, value) = line.split_once('=').ok_or(number)?;
         pairs.push((keyword.trim_end().into(), value.trim_start().into()));
     }

@@ -7,7 +7,7 @@ use std::{
 };
 
 use dchan_core::internal::secrets;
-use dchan_report::internal::BOM;
+use dchan_report::internal::without_bom;
 use rustls::{
     ClientConfig, RootCertStore, SupportedProtocolVersion,
     client::WebPkiServerVerifier,
@@ -244,13 +244,12 @@ impl File {
         } else {
             fs::read(&self.path).map_err(|error| self.unreadable(&error))?
         };
-        let text = text.strip_prefix(BOM).unwrap_or(&text);
 
         // The parser's own error can quote a line of a key.
-        match T::pem_slice_iter(text).collect::<Result<Vec<_>, _>>() {
+        match T::pem_slice_iter(without_bom(&text)).collect::<Result<Vec<_>, _>>() {
             Ok(items) if !items.is_empty() => Ok(items),
             _ => Err(format!(
-                "{} has the wrong content: expected PEM, without a passphrase",
+                "{} has the wrong content: expected PEM in UTF-8, without a passphrase",
                 self.subject()
             )),
         }

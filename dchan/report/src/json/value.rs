@@ -7,6 +7,7 @@ use serde::{
 use serde_json::Value;
 
 use super::check_integers;
+use crate::bom::without_bom;
 
 /// The byte order mark (BOM) in UTF-8.
 pub const BOM: &[u8] = "\u{feff}".as_bytes();
@@ -26,7 +27,7 @@ impl Json {
     ///
     /// An error says what is wrong, in words that follow the name of the message, such as `line 3`.
     pub fn read(message: &[u8]) -> Result<Self, String> {
-        let message = message.strip_prefix(BOM).unwrap_or(message);
+        let message = without_bom(message);
         if message.trim_ascii().is_empty() {
             return Err("is no JSON: it is empty".into());
         }
@@ -64,6 +65,10 @@ fn has_huge_float(value: &Value) -> bool {
 
 /// Says why a message is not JSON, and where.
 fn describe_error(message: &[u8], error: &serde_json::Error) -> String {
+    // JSON begins with an ASCII character, which has a NUL byte in UTF-16. A byte order mark may precede it.
+    if message.iter().take(4).any(|byte| *byte == 0) {
+        return "it has NUL bytes, like UTF-16: expected UTF-8".into();
+    }
     if let Err(not_utf8) = str::from_utf8(message) {
         let byte = message[not_utf8.valid_up_to()];
         return format!(
