@@ -1,8 +1,9 @@
-//! The manual holds together: its links lead somewhere, and its programs are compiled as they are shown.
+//! The manual holds together: its links and citations lead somewhere, and its programs are compiled as they are shown.
 
 mod page;
 
 use std::{
+    collections::BTreeSet,
     fs,
     path::{Path, PathBuf},
 };
@@ -48,6 +49,36 @@ fn pages_that_source_files_name_exist() {
     }
     assert!(checked > 100, "only {checked} paths were found");
     assert!(broken.is_empty(), "missing pages or anchors:\n{}", broken.join("\n"));
+}
+
+#[test]
+fn cited_rules_are_defined_once() {
+    let mut defined = BTreeSet::new();
+    for file in files(&root().join("docs/internals/protocol"), &["md"]) {
+        for rule in Page::parse(&read(&file)).rules {
+            assert!(!defined.contains(&rule), "{} defines `{rule}` again", file.display());
+            defined.insert(rule);
+        }
+    }
+
+    let mut checked = 0;
+    let mut unknown = Vec::new();
+    for file in files(root(), SOURCES) {
+        for rule in cited_rules(&read(&file)) {
+            checked += 1;
+            if !defined.contains(rule) {
+                unknown.push(format!("{}: {rule}", file.display()));
+            }
+        }
+    }
+    assert!(checked > 100, "only {checked} citations were found");
+    assert!(unknown.is_empty(), "unknown rules:\n{}", unknown.join("\n"));
+}
+
+#[test]
+fn a_citation_may_have_several_names_and_lines() {
+    let comment = "// A `b-c` (rules `link-close`, `lane-close` and\n// `lane-acks`) and `d-e`. Rule `job-ids` has `f-g`.";
+    assert_eq!(cited_rules(comment), ["link-close", "lane-close", "lane-acks", "job-ids"]);
 }
 
 #[test]
@@ -100,6 +131,27 @@ fn named_pages(text: &str) -> impl Iterator<Item = &str> {
         let path = Path::new(word.split('#').next().unwrap());
         !path.has_root() && path.extension() == Some("md".as_ref())
     })
+}
+
+/// Returns the names in backticks that follow the word "rule" or "rules" in a text.
+fn cited_rules(text: &str) -> Vec<&str> {
+    let mut names = Vec::new();
+    let mut is_in_citation = false;
+    for word in text.split_whitespace() {
+        let word = word.trim_start_matches('(');
+        let quoted = word.strip_prefix('`').and_then(|rest| rest.split_once('`'));
+        match (word, quoted) {
+            ("rule" | "rules" | "Rule" | "Rules", _) => is_in_citation = true,
+            // A citation goes on in the next line of its comment.
+            ("and" | "//" | "///" | "//!", _) => {}
+            (_, Some((name, punctuation))) if is_in_citation => {
+                names.push(name);
+                is_in_citation = matches!(punctuation, "" | ",");
+            }
+            _ => is_in_citation = false,
+        }
+    }
+    names
 }
 
 /// Returns whether the target of a link in the file `from` exists, and has the link's anchor.

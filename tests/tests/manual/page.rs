@@ -4,6 +4,8 @@
 pub(super) struct Page {
     /// The anchors of its headings, as GitHub makes them.
     pub(super) anchors: Vec<String>,
+    /// The names of the protocol's rules that it defines, each by a heading of the third level in backticks.
+    pub(super) rules: Vec<String>,
     /// The targets of its links and pictures, except those on the web.
     pub(super) links: Vec<String>,
     /// Its blocks of Rust, each from its opening fence on.
@@ -24,6 +26,9 @@ impl Page {
             }
             if line.starts_with('#') {
                 page.add_heading(line.trim_start_matches('#').trim());
+            }
+            if let Some(name) = line.strip_prefix("### `").and_then(|rest| rest.strip_suffix('`')) {
+                page.rules.push(name.into());
             }
             let inline = line.split("](").skip(1).filter_map(|rest| rest.split(')').next());
             let definition = line.strip_prefix('[').and_then(|rest| rest.split("]: ").nth(1));
