@@ -1,13 +1,14 @@
 //! Reads the messages of `send`, `push` and `call` from stdin or from files.
 //!
-//! A file is one message. Stdin is converted to UTF-8 if its [`Format`] asks for that, and split into lines, of which
-//! [`Messages`] makes the messages. A *line* ends with a newline or, under `--null`, with a NUL byte.
+//! A file is one message. Stdin is converted to UTF-8 if its [`Format`] asks for that, and split into lines, of which the
+//! messages are made. A *line* ends with a newline or, under `--null`, with a NUL byte.
 
 mod encoding;
 mod json;
-mod messages;
+mod line_reader;
 #[cfg(test)]
 mod tests;
+mod text;
 
 use std::{
     fs::File,
@@ -16,19 +17,15 @@ use std::{
 };
 
 use anyhow::Context;
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use tokio::sync::mpsc;
 
-use self::{encoding::to_utf8, messages::Messages};
+use self::{encoding::to_utf8, json::JsonReader, line_reader::LineReader};
 use crate::{
     lines::{Line, LineSplitter},
     pipe::Blocking,
 };
 
-/// How many bytes are read at once, at most.
-const BUFFER_SIZE: usize = 1 << 20;
-/// A buffer with fewer bytes left than this is replaced by a new one.
-const MIN_BUFFER: usize = 64 << 10;
 /// How many chunks of messages from stdin may wait for the command to take them.
 const MAX_CHUNKS: usize = 4;
 
@@ -174,8 +171,8 @@ fn size_of_file(path: &Path) -> Option<u64> {
     Some(metadata.len())
 }
 
-/// Passes the messages in the lines of `from` to `send`, until there are no more or `send` returns `false`. Lines end with
-/// the byte `end`. A message that passes `limit` bytes is reported at once, and its rest is skipped.
+/// Passes the messages in the lines of `from` to `send`, until there are no more. Fails if `send` returns `false`. Lines
+/// end with the byte `end`. A message that passes `limit` bytes is reported at once, and its rest is skipped.
 fn read_lines(
     from: impl Read,
     format: Format,
@@ -183,53 +180,31 @@ fn read_lines(
     limit: u64,
     mut send: impl FnMut(Vec<Message>) -> bool,
 ) -> io::Result<()> {
-    let mut from = if format == Format::Bytes {
+    let from = if format == Format::Bytes {
         Box::new(from)
     } else {
-        to_utf8(from, Some(end))?
+        to_utf8(from, format, Some(end))?
     };
-    let mut splitter = LineSplitter::new(end, limit);
-    let mut messages = Messages::new(format, end, limit);
-    let mut buffer = BytesMut::new();
-    let mut lines = Vec::new();
+    let mut lines = LineReader::new(from, LineSplitter::new(end, limit), &mut send);
 
-    while !messages.has_ended() {
-        // Lines are slices of the buffer and not copies, so each read uses up a part of it.
-        if buffer.len() < MIN_BUFFER {
-            buffer = BytesMut::zeroed(BUFFER_SIZE);
-        }
-        let len = match from.read(&mut buffer) {
-            Ok(0) => break,
-            Ok(len) => len,
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
-            Err(error) => return Err(error),
-        };
+    match format {
+        // Under `--null`, only the NUL bytes separate messages, whatever newlines these contain.
+        _ if end != b'\n' => text::read_bytes(&mut lines, false)?,
+        Format::Bytes => text::read_bytes(&mut lines, true)?,
+        Format::Text => text::read_text(&mut lines)?,
+        Format::Json => JsonReader::new(&mut lines, limit).read_all()?,
+    }
+    lines.flush()
+}
 
-        let chunk = buffer.split_to(len).freeze();
-        splitter.push(chunk, &mut lines);
-        let mut found = Vec::with_capacity(lines.len());
-        for line in lines.drain(..) {
-            messages.push(line, &mut found);
-        }
-        if found.is_empty() {
-            continue;
-        }
-
-        let wants_more = send(found);
-        if !wants_more {
-            return Ok(());
+/// Reads once, and again if a signal has interrupted that.
+fn read_once(from: &mut impl Read, buffer: &mut [u8]) -> io::Result<usize> {
+    loop {
+        match from.read(buffer) {
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            result => return result,
         }
     }
-
-    // The last line may lack its end, and a JSON value may still be open.
-    let mut found = Vec::new();
-    let last_line = splitter.finish();
-    messages.finish(last_line, &mut found);
-    if !found.is_empty() {
-        send(found);
-    }
-
-    Ok(())
 }
 
 /// Reads each file as one message, and passes it to `send`, until that returns `false`.
@@ -259,7 +234,7 @@ fn read_files(
 /// As [`read_whole`], and converts JSON to UTF-8.
 fn read_file(from: impl Read, format: Format, limit: u64) -> io::Result<Line> {
     if format == Format::Json {
-        read_whole(to_utf8(from, None)?, limit)
+        read_whole(to_utf8(from, format, None)?, limit)
     } else {
         read_whole(from, limit)
     }

@@ -1,4 +1,6 @@
 //! Splits a stream of bytes into lines, without buffering those that are too long.
+//!
+//! tokio-util's `AnyDelimiterCodec` does the same, but searches byte by byte, which is several times slower than `memchr`.
 
 use bytes::{Bytes, BytesMut};
 

@@ -1,337 +1,269 @@
-//! Finds the JSON values in lines: either one in each line (JSON Lines), or a stream of values that span lines.
+//! Makes a message of each JSON value, on one line or several. serde_json's stream finds where a value ends.
 //!
-//! A value is *open* while it has begun in an earlier line, and its end has not arrived. The methods add each message
-//! that they complete to `found`, with the number of its first line. A value is reported as soon as it passes the limit.
+//! That stream cannot go on after an error, which JSON Lines must. So each value gets a new one, and the lines that it has
+//! read in vain are read again. Invalid text is sent as a message too, so that the command reports and counts it.
+
+use std::io::{self, Read};
 
 use bytes::Bytes;
 use serde::de::IgnoredAny;
+use serde_json::Deserializer;
+use tracing::error;
 
-use super::Message;
-use crate::lines::Line;
+use super::{line_reader::LineReader, text::strip};
+use crate::{lines::Line, log::TARGET};
 
-/// An open value is parsed after each of its first lines, up to this many.
-const EAGERLY_PARSED_LINES: u64 = 4;
-
-/// Joins lines to messages, so that a part of a value never becomes a message of its own.
-///
-/// The input is a stream if its first value begins in one line and is completed by the following ones. A stream ends at its
-/// first error, because the start of the next value is then unknown. Other input is read line by line, and goes on after an
-/// error. Invalid text is passed on as a message, so that the command reports and counts it.
-#[derive(Debug)]
-pub(super) struct JsonSplitter {
-    layout: Layout,
-    open: Option<OpenValue>,
-    /// The most bytes of a message.
+/// Finds the values in lines, and sends each with the number of its first line.
+pub(super) struct JsonReader<'a, 'b> {
+    lines: &'a mut LineReader<'b>,
+    /// A value is reported as soon as it passes this many bytes.
     limit: u64,
+    /// Lines to read again, each with its newline.
+    unread: Bytes,
+    /// The number of the line that was read last.
+    number: u64,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Layout {
-    /// The first value is not complete yet.
-    Unknown,
-    /// Each line is a value of its own, apart from pretty-printed values among them.
-    Lines,
-    /// The values follow each other without regard to lines.
-    Stream,
-    /// The stream has an error in the value that begins in this line.
-    Broken(u64),
-}
-
-/// What a text begins with.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Prefix {
-    /// A whole value, with this length.
-    Value(usize),
-    /// A part of a value, without an error so far.
-    Incomplete,
+/// How a value has ended.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum End {
+    Complete,
     Invalid,
+    TooLong,
 }
 
-impl JsonSplitter {
-    pub(super) fn new(limit: u64) -> Self {
-        Self { layout: Layout::Unknown, open: None, limit }
+impl<'a, 'b> JsonReader<'a, 'b> {
+    pub(super) fn new(lines: &'a mut LineReader<'b>, limit: u64) -> Self {
+        Self { lines, limit, unread: Bytes::new(), number: 0 }
     }
 
-    /// Takes the next line, and adds the messages that it completes to `found`.
-    pub(super) fn push(&mut self, number: u64, line: Line, found: &mut Vec<Message>) {
-        match self.layout {
-            Layout::Unknown => self.push_to_first_value(number, line, found),
-            Layout::Lines => self.push_to_lines(number, line, found),
-            Layout::Stream => self.push_to_stream(number, line, found),
-            Layout::Broken(_) => {}
-        }
-    }
-
-    /// Adds what is left at the end of the input to `found`.
-    pub(super) fn finish(&mut self, found: &mut Vec<Message>) {
-        if self.layout == Layout::Unknown {
-            self.give_up_value(found);
-        }
-        self.close_value(found);
-    }
-
-    /// The number of the line from which on nothing is used, if the stream has ended at an error.
-    pub(super) fn broken_at(&self) -> Option<u64> {
-        if let Layout::Broken(number) = self.layout {
-            Some(number)
-        } else {
-            None
-        }
-    }
-
-    /// Takes a line while the layout is unknown.
-    fn push_to_first_value(&mut self, number: u64, line: Line, found: &mut Vec<Message>) {
-        match line {
-            Line::Whole(line) if self.open.is_some() => self.continue_value(number, &line, found),
-            Line::Whole(line) if is_blank(&line) => {}
-            Line::Whole(line) if prefix(&line) == Prefix::Incomplete => {
-                self.begin_values(number, line, found);
-            }
-            // The line is a whole value, is invalid or is too long. The input is no stream then.
-            line => {
-                self.give_up_value(found);
-                self.layout = Layout::Lines;
-                self.push_to_lines(number, line, found);
-            }
-        }
-    }
-
-    /// A line is a message, unless it is blank or part of a pretty-printed value. Such a value is a line that ends with an
-    /// opening bracket, the indented lines after it, and the line with the closing bracket.
-    fn push_to_lines(&mut self, number: u64, line: Line, found: &mut Vec<Message>) {
-        let limit = self.limit;
-        match (&mut self.open, line) {
-            (Some(open), Line::Whole(line)) if can_continue_value(&line) => {
-                open.append(&line, limit);
-                open.report_excess(limit, found);
-                // A line such as `}, {` closes one bracket, but the value goes on.
-                if begins_with_closing_bracket(&line) && !ends_with_opening_bracket(&line) {
-                    self.close_value(found);
-                }
-            }
-            (Some(open), Line::TooLong) => open.refuse(found),
-            // The open value lacks its end. It is passed on as it is, and this line begins the next message.
-            (Some(_), line) => {
-                self.close_value(found);
-                self.push_to_lines(number, line, found);
-            }
-            (None, Line::Whole(line)) if is_blank(&line) => {}
-            (None, Line::Whole(line)) if ends_with_opening_bracket(&line) => {
-                let mut open = OpenValue::new(number);
-                open.append(&line, limit);
-                self.open = Some(open);
-            }
-            (None, line) => found.push((number, line)),
-        }
-    }
-
-    /// Takes a line of a stream.
-    fn push_to_stream(&mut self, number: u64, line: Line, found: &mut Vec<Message>) {
-        match line {
-            Line::Whole(line) if self.open.is_some() => self.continue_value(number, &line, found),
-            Line::Whole(line) => self.begin_values(number, line, found),
-            // The text of this line is lost, so the start of the next value cannot be found.
-            Line::TooLong => {
-                let first_line = self.open.as_ref().map_or(number, |open| open.first_line);
-                self.break_at((first_line, Line::TooLong), found);
-            }
-        }
-    }
-
-    /// Takes the rest of a line in a stream, where no value is open.
-    fn begin_values(&mut self, number: u64, mut rest: Bytes, found: &mut Vec<Message>) {
-        while !is_blank(&rest) {
-            match prefix(&rest) {
-                Prefix::Value(len) => {
-                    let value = rest.split_to(len);
-                    found.push((number, Line::Whole(value)));
-                }
-                Prefix::Incomplete => {
-                    self.open = Some(OpenValue::new(number));
-                    self.continue_value(number, &rest, found);
-                    return;
-                }
-                Prefix::Invalid => {
-                    self.break_at((number, Line::Whole(rest)), found);
-                    return;
-                }
-            }
-        }
-    }
-
-    /// Adds a line to the open value of a stream, or to the first value while the layout is unknown.
-    fn continue_value(&mut self, number: u64, line: &Bytes, found: &mut Vec<Message>) {
-        let Some(open) = &mut self.open else {
-            return;
+    /// Reads on after an invalid value, unless the input begins with a value of several lines.
+    pub(super) fn read_all(mut self) -> io::Result<()> {
+        let first = self.next_filled_line()?;
+        let Some(Line::Whole(line)) = &first else {
+            return self.read_lines(first);
         };
-
-        // The text is kept beyond the limit, as it may have to be read again as lines.
-        open.append(line, u64::MAX);
-        let is_too_long = open.len > self.limit;
-        let seems_closed = open.count_brackets(line);
-
-        // Parsing after each line would take quadratic time. Parsing only at the closing bracket would miss an error that
-        // leaves a bracket open, which would then hold up a pipe. So the value is also parsed at growing intervals.
-        let is_due = open.lines <= EAGERLY_PARSED_LINES || open.lines.is_power_of_two();
-        if !(seems_closed || is_due || is_too_long) {
-            return;
+        if !is_incomplete(line) {
+            return self.read_lines(first);
         }
 
-        match prefix(&open.text) {
-            Prefix::Value(len) => {
-                // Further values may follow in the same line.
-                let rest_len = open.text.len() - len;
-                let rest = line.slice(line.len().saturating_sub(rest_len)..);
-                open.text.truncate(len);
-                open.len = len as u64;
+        let number = self.number;
+        match self.read_long_value(line)? {
+            End::Complete => self.read_stream()?,
+            End::TooLong => report_stop(number),
+            End::Invalid => {
+                let next = self.skip_rest_of(line)?;
+                self.read_lines(next)?;
+            }
+        }
+        Ok(())
+    }
 
-                // If this was the first value, it has shown that the input is a stream.
-                self.layout = Layout::Stream;
-                self.close_value(found);
-                self.begin_values(number, rest, found);
+    /// Reads JSON Lines, from the line `next` on. Pretty-printed values may stand among them.
+    fn read_lines(&mut self, mut next: Option<Line>) -> io::Result<()> {
+        while let Some(line) = next {
+            next = match line {
+                Line::Whole(line) if opens_value(&line) => self.read_value_among_lines(line)?,
+                // The command parses the message, so most lines need not be parsed here.
+                line => {
+                    self.lines.send((self.number, line));
+                    self.next_filled_line()?
+                }
+            };
+        }
+
+        Ok(())
+    }
+
+    /// Sends the value that a line opens, and returns the line after it.
+    fn read_value_among_lines(&mut self, line: Bytes) -> io::Result<Option<Line>> {
+        // A value within one that has failed may be a part of it, so it is not read anew. That would also take quadratic time
+        // for a file of opening brackets.
+        if !self.unread.is_empty() || !is_incomplete(&line) {
+            self.lines.send((self.number, Line::Whole(line.clone())));
+        } else if self.read_long_value(&line)? == End::Complete {
+            return self.next_filled_line();
+        }
+
+        self.skip_rest_of(&line)
+    }
+
+    /// Reads values without regard to lines. Stops at the first error, because the start of the next value is then unknown.
+    fn read_stream(&mut self) -> io::Result<()> {
+        while let Some(line) = self.next_filled_line()? {
+            let Line::Whole(mut rest) = line else {
+                self.lines.send((self.number, Line::TooLong));
+                report_stop(self.number);
+                break;
+            };
+
+            let number = self.number;
+            while let Some(Ok(len)) = first_value(Deserializer::from_slice(&rest)) {
+                self.lines.send((number, Line::Whole(rest.split_to(len))));
+                // Concatenated files need not end with a newline.
+                rest = rest.slice_ref(strip(&rest));
             }
-            Prefix::Incomplete if is_too_long => {
-                let message = (open.first_line, Line::TooLong);
-                self.break_at(message, found);
+            if !is_blank(&rest) && self.read_long_value(&rest)? != End::Complete {
+                report_stop(number);
+                break;
             }
-            Prefix::Incomplete => {}
-            Prefix::Invalid => self.give_up_value(found),
+        }
+
+        Ok(())
+    }
+
+    /// Sends the value that begins with `first`, and reads as many lines as the parser asks for. What does not belong to a
+    /// complete value is read again, apart from the first line.
+    fn read_long_value(&mut self, first: &[u8]) -> io::Result<End> {
+        let number = self.number;
+        let mut value =
+            ValueText { reader: self, text: [first, b"\n"].concat(), parsed: 0, is_cut: false };
+        let parsed = first_value(Deserializer::from_reader(&mut value));
+        let ValueText { text, is_cut, .. } = value;
+        let mut text = Bytes::from(text);
+
+        match parsed {
+            Some(Err(error)) if error.is_io() => Err(error.into()),
+            Some(Ok(len)) if len as u64 <= self.limit => {
+                self.lines.send((number, Line::Whole(text.split_to(len))));
+                self.read_again(text, self.number);
+                Ok(End::Complete)
+            }
+            _ if is_cut || matches!(parsed, Some(Ok(_))) => {
+                self.lines.send((number, Line::TooLong));
+                Ok(End::TooLong)
+            }
+            _ => {
+                self.read_again(text.slice(first.len() + 1..), number + 1);
+                text.truncate(text.len() - 1);
+                self.lines.send((number, Line::Whole(text)));
+                Ok(End::Invalid)
+            }
         }
     }
 
-    /// Passes the open value on as a message, whether or not it is complete, unless it was refused already.
-    fn close_value(&mut self, found: &mut Vec<Message>) {
-        if let Some(open) = self.open.take()
-            && !open.is_refused
+    /// Skips what is left of an unusable value whose first line is `first`, so that no part of it becomes a message.
+    /// Returns the line after it.
+    fn skip_rest_of(&mut self, first: &[u8]) -> io::Result<Option<Line>> {
+        if !opens_value(first) {
+            return self.next_filled_line();
+        }
+
+        loop {
+            let line = match self.next_filled_line()? {
+                Some(Line::Whole(line)) if indent(&line) <= indent(first) => line,
+                Some(_) => continue,
+                None => return Ok(None),
+            };
+
+            if !matches!(line.trim_ascii_start(), [b'}' | b']', ..]) {
+                return Ok(Some(Line::Whole(line)));
+            }
+            // A line such as `}, {` closes one bracket, but the value goes on.
+            if !opens_value(&line) {
+                return self.next_filled_line();
+            }
+        }
+    }
+
+    /// Puts lines back, of which the first has this number.
+    fn read_again(&mut self, lines: Bytes, number: u64) {
+        self.unread = lines;
+        self.number = number - 1;
+    }
+
+    /// Returns the next line that is not blank.
+    fn next_filled_line(&mut self) -> io::Result<Option<Line>> {
+        loop {
+            match self.next_line()? {
+                Some(Line::Whole(line)) if is_blank(&line) => {}
+                line => return Ok(line),
+            }
+        }
+    }
+
+    fn next_line(&mut self) -> io::Result<Option<Line>> {
+        let mut line = if self.unread.is_empty() {
+            self.lines.next()?.map(|(_, line)| line)
+        } else {
+            let end = self.unread.iter().take_while(|byte| **byte != b'\n').count();
+            Some(Line::Whole(self.unread.split_to(end + 1).slice(..end)))
+        };
+        self.number += 1;
+
+        if let Some(Line::Whole(text)) = &mut line
+            && strip(text).len() < text.len()
         {
-            found.push(open.into_message(self.limit));
+            *text = text.slice_ref(strip(text));
         }
-    }
-
-    /// Handles an open value that cannot be completed. If it is the first one, the input is no stream, and its lines are read
-    /// again.
-    fn give_up_value(&mut self, found: &mut Vec<Message>) {
-        let Some(open) = self.open.take() else {
-            return;
-        };
-        if self.layout == Layout::Stream {
-            self.break_at(open.into_message(self.limit), found);
-            return;
-        }
-
-        self.layout = Layout::Lines;
-        let text = Bytes::from(open.text);
-        for (number, line) in (open.first_line..).zip(text.split(|byte| *byte == b'\n')) {
-            self.push_to_lines(number, Line::Whole(text.slice_ref(line)), found);
-        }
-    }
-
-    /// Ends the stream with this message, which is invalid or too long.
-    fn break_at(&mut self, message: Message, found: &mut Vec<Message>) {
-        let (first_line, _) = message;
-        self.layout = Layout::Broken(first_line);
-        self.open = None;
-        found.push(message);
+        Ok(line)
     }
 }
 
-/// The lines of a value whose end has not arrived.
-#[derive(Debug)]
-struct OpenValue {
-    /// The number of the line in which the value begins.
-    first_line: u64,
-    /// How many lines the value has so far.
-    lines: u64,
-    /// The lines with newlines between them, as far as they are within the limit.
+/// The text of a value, which gets another line whenever the parser has read all of it.
+struct ValueText<'r, 'a, 'b> {
+    reader: &'r mut JsonReader<'a, 'b>,
+    /// Each line has its newline.
     text: Vec<u8>,
-    /// The length of all lines, including those that `text` lacks.
-    len: u64,
-    /// How many brackets are open.
-    depth: u64,
-    /// Whether the value was reported as too long, so that its further lines are only skipped.
-    is_refused: bool,
+    /// How much of `text` the parser has read.
+    parsed: usize,
+    /// Whether the text ends because of the limit.
+    is_cut: bool,
 }
 
-impl OpenValue {
-    fn new(first_line: u64) -> Self {
-        Self { first_line, lines: 0, text: Vec::new(), len: 0, depth: 0, is_refused: false }
-    }
+impl Read for ValueText<'_, '_, '_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        if self.parsed == self.text.len() {
+            self.is_cut |= self.text.len() as u64 > self.reader.limit;
+            if self.is_cut {
+                return Ok(0);
+            }
 
-    fn append(&mut self, line: &[u8], limit: u64) {
-        let newline: &[u8] = if self.lines > 0 { b"\n" } else { b"" };
-        self.lines += 1;
-        self.len += (newline.len() + line.len()) as u64;
-        if self.len <= limit {
-            self.text.extend_from_slice(newline);
-            self.text.extend_from_slice(line);
-        }
-    }
-
-    /// Refuses the value if it has passed the limit.
-    fn report_excess(&mut self, limit: u64, found: &mut Vec<Message>) {
-        if self.len > limit {
-            self.refuse(found);
-        }
-    }
-
-    /// Reports the value as too long, but only once.
-    fn refuse(&mut self, found: &mut Vec<Message>) {
-        if !self.is_refused {
-            self.is_refused = true;
-            found.push((self.first_line, Line::TooLong));
-        }
-    }
-
-    /// Updates the depth by the brackets of the next line. Returns whether the line closes the outermost bracket.
-    fn count_brackets(&mut self, line: &[u8]) -> bool {
-        // No string of JSON spans lines, so each line begins outside a string.
-        let mut is_in_string = false;
-        let mut bytes = line.iter();
-        while let Some(byte) = bytes.next() {
-            match (byte, is_in_string) {
-                (b'"', _) => is_in_string = !is_in_string,
-                (b'\\', true) => _ = bytes.next(),
-                (b'{' | b'[', false) => self.depth += 1,
-                (b'}' | b']', false) if self.depth <= 1 => return true,
-                (b'}' | b']', false) => self.depth -= 1,
-                _ => {}
+            match self.reader.next_line()? {
+                Some(Line::Whole(line)) => {
+                    self.text.extend_from_slice(&line);
+                    self.text.push(b'\n');
+                }
+                Some(Line::TooLong) => self.is_cut = true,
+                None => {}
             }
         }
 
-        false
-    }
-
-    fn into_message(self, limit: u64) -> Message {
-        let line = if self.len > limit {
-            Line::TooLong
-        } else {
-            Line::Whole(self.text.into())
-        };
-        (self.first_line, line)
+        let len = (&self.text[self.parsed..]).read(buffer)?;
+        self.parsed += len;
+        Ok(len)
     }
 }
 
-/// Parses the first value of a text.
-fn prefix(text: &[u8]) -> Prefix {
-    let mut values = serde_json::Deserializer::from_slice(text).into_iter::<IgnoredAny>();
-    match values.next() {
-        Some(Ok(_)) => Prefix::Value(values.byte_offset()),
-        Some(Err(error)) if error.is_eof() => Prefix::Incomplete,
-        Some(Err(_)) | None => Prefix::Invalid,
-    }
+fn report_stop(number: u64) {
+    error!(
+        target: TARGET,
+        "the rest of stdin is not read: its JSON values span several lines, and the one that begins in line {number} cannot be \
+         used"
+    );
 }
 
-/// Whether a line is empty, is indented or begins with a closing bracket, as the later lines of a pretty-printed value do.
-fn can_continue_value(line: &[u8]) -> bool {
-    line.first().is_none_or(|first| b" \t\r}]".contains(first))
+/// Returns the offset at which the first value of a text ends. `None` if the text is blank.
+fn first_value<'de>(
+    text: Deserializer<impl serde_json::de::Read<'de>>,
+) -> Option<serde_json::Result<usize>> {
+    let mut values = text.into_iter::<IgnoredAny>();
+    let value = values.next()?;
+    Some(value.map(|_| values.byte_offset()))
 }
 
-fn begins_with_closing_bracket(line: &[u8]) -> bool {
-    matches!(line.first(), Some(b'}' | b']'))
+/// Whether a line is the beginning of a value, without an error so far.
+fn is_incomplete(line: &[u8]) -> bool {
+    matches!(first_value(Deserializer::from_slice(line)), Some(Err(error)) if error.is_eof())
 }
 
-fn ends_with_opening_bracket(line: &[u8]) -> bool {
-    matches!(line.trim_ascii_end().last(), Some(b'{' | b'['))
+/// Whether a line looks like the first of a pretty-printed value.
+fn opens_value(line: &[u8]) -> bool {
+    matches!(line.trim_ascii(), [.., b'{' | b'['] | [b'{' | b'[', .., b','])
+}
+
+fn indent(line: &[u8]) -> usize {
+    line.len() - line.trim_ascii_start().len()
 }
 
 fn is_blank(line: &[u8]) -> bool {

@@ -58,27 +58,27 @@ fn values(input: &str) -> Vec<String> {
     messages(input, Format::Json)
 }
 
-/// A text in each encoding, with and without a BOM.
+/// A text in UTF-16 and UTF-32, in both byte orders.
+fn wide(text: &str) -> Vec<Vec<u8>> {
+    vec![
+        text.encode_utf16().flat_map(u16::to_le_bytes).collect(),
+        text.encode_utf16().flat_map(u16::to_be_bytes).collect(),
+        text.chars().flat_map(|char| u32::from(char).to_le_bytes()).collect(),
+        text.chars().flat_map(|char| u32::from(char).to_be_bytes()).collect(),
+    ]
+}
+
+/// A text in each encoding with its byte order mark, and in UTF-8 without one.
 fn encodings(text: &str) -> Vec<Vec<u8>> {
-    let encode = |text: String| {
-        [
-            text.encode_utf16().flat_map(u16::to_le_bytes).collect(),
-            text.encode_utf16().flat_map(u16::to_be_bytes).collect(),
-            text.chars().flat_map(|char| u32::from(char).to_le_bytes()).collect(),
-            text.chars().flat_map(|char| u32::from(char).to_be_bytes()).collect(),
-            text.into_bytes(),
-        ]
-    };
-    [text.to_owned(), format!("\u{feff}{text}")]
-        .into_iter()
-        .flat_map(encode)
-        .collect()
+    let marked = format!("\u{feff}{text}");
+    [wide(&marked), vec![marked.into(), text.into()]].concat()
 }
 
 #[test]
 fn values_of_several_lines_are_messages() {
     assert_eq!(values("\n{\n  \"a\": [\n    1\n  ]\n}\n\n[\n2\n]"), [r#"2 {"a":[1]}"#, "8 [2]"]);
     assert_eq!(values("{\"a\":\n1}{\"b\":\n2} 3 \"x\"\nnull\n").len(), 5);
+    assert_eq!(values("[\n1]\u{feff}[2]\u{feff}[3]\n4"), ["1 [1]", "2 [2]", "2 [3]", "3 4"]);
     let brackets = "[\n\"]\",\n\"\\\"]\",\n\"\\\\\",\n\"{\",\n1\n]\n7";
     assert_eq!(values(brackets), [r#"1 ["]","\"]","\\","{",1]"#, "8 7"]);
 }
@@ -106,6 +106,24 @@ fn a_pretty_printed_value_among_lines_is_not_taken_apart() {
     assert_eq!(values("{}\n[\n  1,\n  2\n]\n3\n"), ["1 {}", "2 [1,2]", "6 3"]);
     assert_eq!(values("{\n  \"a\": [\n    1\n  ],\n}\n[\n  2\n]\n"), ["1 !", "6 [2]"]);
     assert_eq!(values("{\n  \"a\": [\n    1\n"), ["1 !"]);
+
+    // Python's `pprint` begins a value in its first line, and some tools do not indent.
+    assert_eq!(values("0\n[1,\n 2]\n[\n3\n]\n"), ["1 0", "2 [1,2]", "4 [3]"]);
+    assert_eq!(values("0\n[{\n  no\n}, {\n  1\n}]\n  2\n"), ["1 0", "2 !", "7 2"]);
+    assert_eq!(values("0\nlist = [\n  1\n]\n2\n"), ["1 0", "2 !", "5 2"]);
+    assert_eq!(values("  0\n  [\n  1\n  2\n"), ["1 0", "2 !", "3 1", "4 2"]);
+}
+
+#[test]
+fn each_of_many_unclosed_lines_is_one_invalid_value() {
+    let input = "[\n".repeat(100_000);
+    let mut count = 0;
+    let ended = read_lines(input.as_bytes(), Format::Json, b'\n', 1 << 20, |chunk| {
+        count += chunk.len();
+        true
+    });
+    ended.unwrap();
+    assert_eq!(count, 100_000);
 }
 
 #[test]
@@ -182,6 +200,34 @@ fn json_and_text_are_the_same_in_each_encoding() {
 }
 
 #[test]
+fn a_wide_encoding_without_its_mark_is_refused_by_name() {
+    let texts = [("1\n2\n", Format::Json), ("a", Format::Text), ("дом\nсад\n", Format::Text)];
+    for (text, format) in texts {
+        for input in wide(text) {
+            let (found, ended) = shown(&*input, format, b'\n', 1000);
+            assert_eq!(found, [""; 0]);
+            assert!(ended.unwrap_err().to_string().contains("without a byte order mark"));
+        }
+    }
+    for input in wide("[1]") {
+        assert!(read_file(&*input, Format::Json, 99).unwrap_err().to_string().contains("iconv"));
+    }
+
+    // Other NUL bytes do not end the input.
+    assert_eq!(messages("a\0b\n", Format::Text), ["1 a\0b"]);
+    assert_eq!(values("[1]\n\0\0\n2\n"), ["1 [1]", "2 !", "3 2"]);
+}
+
+#[test]
+fn the_mark_may_arrive_in_pieces_where_nul_ends_the_messages() {
+    for input in encodings("\"a\"\x002\0") {
+        let (found, ended) = shown(Chunked(&input, 1), Format::Json, 0, 1000);
+        ended.unwrap();
+        assert_eq!(found, [r#"1 "a""#, "2 2"]);
+    }
+}
+
+#[test]
 fn text_has_any_line_ends_and_no_blank_lines() {
     assert_eq!(messages("a\rb \r\r \n\nc\r\nd\r", Format::Text), ["1 a", "2 b ", "6 c", "7 d"]);
 }
@@ -189,13 +235,26 @@ fn text_has_any_line_ends_and_no_blank_lines() {
 #[test]
 fn invalid_utf_16_is_an_error_after_the_lines_before_it() {
     for (end, why) in
-        [(&b"\x00\xd8b\x00"[..], "has the invalid code 0xd800"), (b"b", "ends within a character")]
+        [(&b"\x00\xd8b\x00"[..], "has an invalid character"), (b"b", "ends within a character")]
     {
         let input = [b"\xff\xfea\x00\n\x00", end].concat();
         let (found, ended) = shown(&*input, Format::Text, b'\n', 1000);
         assert_eq!(found, ["1 a"]);
         assert_eq!(ended.unwrap_err().to_string(), format!("it begins as UTF-16LE, but {why}"));
     }
+}
+
+#[test]
+fn invalid_utf_32_is_an_error_after_the_lines_before_it() {
+    let input = [0xfeff, 0x61, 0x0a, 0x11_0000, 0x0a].map(u32::to_be_bytes).concat();
+    let (found, ended) = shown(&*input, Format::Text, b'\n', 1000);
+    assert_eq!(found, ["1 a"]);
+    assert!(
+        ended
+            .unwrap_err()
+            .to_string()
+            .contains("UTF-32BE, but has an invalid character")
+    );
 }
 
 #[test]
