@@ -5,58 +5,53 @@ use std::path::{Path, PathBuf};
 use clap::builder::{PathBufValueParser, TypedValueParser};
 use dchan::core::internal::secrets;
 
-use crate::stderr;
-
 /// Parses a path. Whitespace and quotes around it are dropped, and a leading `~` stands for the home directory.
 pub(crate) fn path() -> impl TypedValueParser<Value = PathBuf> {
     PathBufValueParser::new().try_map(resolve)
 }
 
-/// Returns the path that was [meant](meant_path), unless the given one exists as it is written.
-pub(crate) fn resolve(given: PathBuf) -> Result<PathBuf, &'static str> {
-    let meant = meant_path(&given);
-    let is_as_meant = meant.as_ref() == Ok(&given);
-    if is_as_meant || !given.exists() {
-        return meant;
+/// Returns the path as a shell would have passed it: [unwrapped], and with the home directory in place of a leading `~`.
+pub(crate) fn resolve(given: PathBuf) -> Result<PathBuf, String> {
+    // A path that is not UTF-8 is neither unwrapped nor checked.
+    let text = given.to_str().map(unwrapped);
+    if let Some(text) = text
+        && !given.exists()
+    {
+        check(text)?;
     }
 
-    // A directory such as `./~` may hold the identity of a node and its jobs, so it stays in use.
-    if let Ok(meant) = meant {
+    let mut meant = text.map_or(given.clone(), PathBuf::from);
+    if let Ok(below_home) = meant.strip_prefix("~") {
+        let home = std::env::home_dir().filter(|home| home.is_absolute());
+        let home = home.ok_or("the home directory is unknown: write it instead of `~`")?;
+        // The value of `HOME` may come from an env file, too.
+        meant = resolve(home)?.join(below_home);
+    }
+
+    // A directory such as `./~` may hold the identity of a node and its jobs, which must not be left behind unnoticed.
+    if meant != given && given.exists() {
         let literal = Path::new(".").join(&given);
-        let shown = literal.to_string_lossy().replace('\r', "\\r");
-        stderr::print(&format!(
-            "warning: {shown} exists, and is used instead of {}\n",
-            meant.display()
+        return Err(format!(
+            "it stands for {meant:?}, but {literal:?} exists: move or rename that"
         ));
     }
 
-    Ok(given)
+    Ok(meant)
 }
 
-/// Returns the path as a shell would have passed it: [unwrapped], and with the home directory in place of a leading `~`.
-/// Fails if the text cannot be meant as a path.
-fn meant_path(given: &Path) -> Result<PathBuf, &'static str> {
-    // A path that is not UTF-8 is neither unwrapped nor checked.
-    let text = given.to_str().map(unwrapped);
-    if text.is_some_and(secrets::is_key) {
+/// Fails if a text cannot be meant as a path.
+fn check(text: &str) -> Result<(), &'static str> {
+    if secrets::is_key(text) {
         return Err("expected the path of a file, and not its content");
     }
-    if text == Some("") {
+    if text.is_empty() {
         return Err("expected a path, and not only whitespace or quotes");
     }
-    if text.is_some_and(has_variable) {
+    if has_variable(text) {
         return Err("nothing has expanded its variable: write the path itself");
     }
 
-    let path = text.map_or(given, Path::new);
-    let Ok(below_home) = path.strip_prefix("~") else {
-        return Ok(path.into());
-    };
-
-    let home = std::env::home_dir().filter(|home| home.is_absolute());
-    let home = home.ok_or("the home directory is unknown: write it instead of `~`")?;
-    // The value of `HOME` may come from an env file, too.
-    Ok(resolve(home)?.join(below_home))
+    Ok(())
 }
 
 /// Whether a path has a variable in it, as in `$HOME/data` or `data/${NAME}`.

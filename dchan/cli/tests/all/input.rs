@@ -72,6 +72,19 @@ fn pretty_printed_json_in_utf_16_is_sent_pushed_and_called_with() {
 }
 
 #[test]
+fn utf_16_without_its_mark_is_refused_with_the_remedy() {
+    let cluster = Cluster::start_with_data();
+    let marked = utf_16("1\n2\n");
+    for option in ["--text", "--json"] {
+        let said = run(&cluster, &["push", "q", option], &marked[2..], 4);
+        assert!(said.contains("without a byte order mark") && said.contains("iconv"), "{said}");
+    }
+
+    run(&cluster, &["push", "q", "--text"], &marked, 0);
+    assert_eq!(waiting(&cluster, "q"), ["1", "2"]);
+}
+
+#[test]
 fn an_error_in_json_names_its_line_and_pushes_no_fragment() {
     let cluster = Cluster::start_with_data();
     let input = format!("{PRETTY}[\n  1\n  2\n]\n3\n");
@@ -137,22 +150,23 @@ fn an_endless_input_is_refused_when_it_passes_the_limit() {
 }
 
 #[test]
-fn a_tilde_is_the_home_directory_unless_that_path_exists() {
+fn a_tilde_is_the_home_directory_and_is_refused_if_that_path_exists() {
     let cluster = Cluster::start();
     let cwd = tempfile::tempdir().unwrap();
     let start = |data| {
         let mut node = cluster.program();
         node.args(["node", "--cluster", "test"]).current_dir(cwd.path());
         node.env("DCHAN_DATA", data).env("DCHAN_LISTEN", "127.0.0.1:0 ");
-        cluster
-            .spawn(node.env("DCHAN_PEERS", format!(" {}, ", cluster.founder)))
-            .ready()
+        cluster.spawn(node.env("DCHAN_PEERS", format!(" {}, ", cluster.founder)))
     };
-    let _new = start("~/new");
+    let _new = start("~/new").ready();
     assert!(cluster.path("new/identity").exists() && !cwd.path().join("~").exists());
 
     fs::create_dir_all(cwd.path().join("~/old")).unwrap();
-    let old = start("~/old");
+    let mut refused = start("~/old");
+    refused.ends_with(2);
+    assert!(refused.stderr().contains(r#""./~/old" exists"#), "{}", refused.stderr());
+
+    let _old = start("./~/old").ready();
     assert!(cwd.path().join("~/old/identity").exists() && !cluster.path("old").exists());
-    assert!(old.stderr().contains("warning: ./~/old exists"), "{}", old.stderr());
 }
