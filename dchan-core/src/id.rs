@@ -1,4 +1,4 @@
-//! Ids of nodes, processes, lanes and receivers, and names of channels.
+//! Ids of nodes, processes, connections, lanes and receivers, and names of channels.
 
 use std::{cell::RefCell, fmt, num::ParseIntError, str::FromStr, sync::Arc};
 
@@ -84,6 +84,30 @@ number!(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
 pub struct Version(pub u64);
+
+/// The number of a connection among those that this node has had to one peer, counted from 1 across all processes of
+/// that peer. Each of the two nodes counts for itself, so the number is never sent.
+///
+/// Lanes outlive connections, and the tasks of an old connection may still run beside the next one. So whatever belongs
+/// to a connection carries its number, and is dropped if it comes too late. A lane never returns to an older
+/// connection, so the number keeps increasing for as long as any lane remembers one.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) struct ConnectionNumber(pub(crate) u64);
+
+impl ConnectionNumber {
+    /// Stands for no connection, and is lower than the number of any. It is the default.
+    pub(crate) const NONE: Self = Self(0);
+
+    /// The number of the connection that follows this one.
+    pub(crate) fn next(self) -> Self {
+        Self(self.0 + 1)
+    }
+
+    /// The number of the connection before this one, or [`NONE`](Self::NONE) for the first.
+    pub(crate) fn previous(self) -> Self {
+        Self(self.0 - 1)
+    }
+}
 
 impl JobId {
     /// Derives the id of a job that a handler pushes. The result depends only on this id and the label, in every release.

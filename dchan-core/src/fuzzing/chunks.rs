@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::{Input, check_error};
 use crate::{
     Requests, codec,
+    id::ConnectionNumber,
     lane::{ArrivalBody, ChunkOutcome, Inbound},
     link::ProtocolError,
     peers::{RequestTable, SenderRequest},
@@ -39,7 +40,7 @@ fn sender_request(data: &[u8]) {
 fn messages(input: &mut Input<'_>) {
     let max = 1 << (10 + u32::from(input.byte()) % 12);
     let mut lane = Inbound::default();
-    lane.attach(1, 0);
+    lane.attach(ConnectionNumber(1), 0);
     let (mut frame_no, mut seq, mut total, mut have) = (0, 0, 0, 0);
     while !input.is_empty() {
         if have == 0 {
@@ -59,7 +60,7 @@ fn messages(input: &mut Input<'_>) {
         let body = Bytes::from_static(&ZEROS[..len as usize]);
         let announced = input.near(total);
         let chunk = Chunk { first, last, flags: Flags::of_byte(odd), total: announced, body };
-        match lane.on_chunk(1, &header, chunk, max, |_| Ok(())) {
+        match lane.on_chunk(ConnectionNumber(1), &header, chunk, max, |_| Ok(())) {
             Err(fault) => return check_error(&fault),
             Ok(ChunkOutcome::Ignored) => panic!("it is attached"),
             Ok(ChunkOutcome::Stored) => {

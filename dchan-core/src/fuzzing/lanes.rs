@@ -10,8 +10,9 @@ use super::{Input, check_error};
 use crate::{
     Boot, FrameBatch, LaneId, Namespace, NodeId, ReceiverId,
     headers::HeaderBlock,
+    id::ConnectionNumber,
     inbox::{AckUrgency, Batch, Body, Core, InPlace, Inbox, LostSender, Next, Source, Upstream},
-    lane::{AccountId, Epoch, LaneFault, Outbound, Volume},
+    lane::{AccountId, LaneFault, Outbound, Volume},
     wire::{
         CHUNK, Chunk, Closed, Credit, DataHeader, Flags, HEADER, LaneFrame, RECORD_HEADER,
         ReceiverKind, Report, Resumed, Skipped, TypeSchema, Want, put_record_header,
@@ -48,7 +49,7 @@ struct Receiving {
     largest: u64,
     /// The lanes, with what a correct sender would send next.
     lanes: Vec<Lane>,
-    epoch: Epoch,
+    connection: ConnectionNumber,
     present: Option<(Volume, Volume)>,
 }
 
@@ -66,15 +67,15 @@ fn urgency(input: &mut Input<'_>) -> AckUrgency {
 pub(super) struct Nobody;
 
 impl Upstream for Nobody {
-    fn kind(&self, _: Epoch, _: LaneId, _: ReceiverKind) {}
-    fn resumed(&self, _: Epoch, _: Resumed) {}
-    fn credit(&self, _: Epoch, _: Credit) {}
-    fn send_credit(&self, _: Epoch, _: LaneId) {}
-    fn piggyback_credit(&self, _: Epoch, _: LaneId) {}
-    fn stop(&self, _: Epoch, _: LaneId) {}
-    fn report(&self, _: Epoch, _: Report) {}
-    fn closed(&self, _: Epoch, _: Closed) {}
-    fn done_late(&self, _: Epoch, _: LaneId, _: &RangeSet<u64>) {}
+    fn kind(&self, _: ConnectionNumber, _: LaneId, _: ReceiverKind) {}
+    fn resumed(&self, _: ConnectionNumber, _: Resumed) {}
+    fn credit(&self, _: ConnectionNumber, _: Credit) {}
+    fn send_credit(&self, _: ConnectionNumber, _: LaneId) {}
+    fn piggyback_credit(&self, _: ConnectionNumber, _: LaneId) {}
+    fn stop(&self, _: ConnectionNumber, _: LaneId) {}
+    fn report(&self, _: ConnectionNumber, _: Report) {}
+    fn closed(&self, _: ConnectionNumber, _: Closed) {}
+    fn done_late(&self, _: ConnectionNumber, _: LaneId, _: &RangeSet<u64>) {}
     fn is_late(&self, _: LaneId, _: u64) -> bool {
         false
     }
@@ -93,7 +94,15 @@ impl Receiving {
         let inbox =
             Inbox::new(receiver(), namespace(), capacity, largest, input.flag(), Arc::default());
         let in_place = InPlace::default();
-        Self { inbox, in_place, capacity, largest, lanes: Vec::new(), epoch: 1, present: None }
+        Self {
+            inbox,
+            in_place,
+            capacity,
+            largest,
+            lanes: Vec::new(),
+            connection: ConnectionNumber(1),
+            present: None,
+        }
     }
 
     fn run(mut self, input: &mut Input<'_>) {
@@ -123,7 +132,7 @@ impl Receiving {
         let id = LaneId(LaneId::FIRST.0 + self.lanes.len() as u64);
         let source = Source::Remote { node: NodeId(2), lane: id, upstream: Arc::new(Nobody) };
         let attach = self.attach(input);
-        let account = self.inbox.with(|core| core.open(source, self.epoch, &attach));
+        let account = self.inbox.with(|core| core.open(source, self.connection, &attach));
         self.lanes.extend(account.map(|account| Lane { account, frame_no: 0, seq: 0 }));
     }
 
@@ -173,12 +182,12 @@ impl Receiving {
 
     fn say(&mut self, at: usize, what: u8, input: &mut Input<'_>) {
         let Lane { account, frame_no, seq } = self.lanes[at];
-        let epoch = input.near(self.epoch);
+        let connection = ConnectionNumber(input.near(self.connection.0));
         let said = match what {
             6..=10 => {
                 let (header, records) = self.records(frame_no, seq, input);
                 let put = |core: &mut Core| {
-                    core.on_data(account, epoch, &header, records, &self.in_place)
+                    core.on_data(account, connection, &header, records, &self.in_place)
                 };
                 let said = self.inbox.with(put);
                 self.lanes[at].frame_no += 1;
@@ -199,7 +208,7 @@ impl Receiving {
                 let chunk = Chunk { first, last, flags: Flags::default(), total, body };
                 self.lanes[at].frame_no += 1;
                 self.lanes[at].seq += u64::from(last);
-                self.inbox.with(|core| core.on_chunk(account, epoch, &header, chunk))
+                self.inbox.with(|core| core.on_chunk(account, connection, &header, chunk))
             }
             13 => {
                 let want = Want {
@@ -209,31 +218,31 @@ impl Receiving {
                     need_bytes: input.number(),
                     flush_below: input.number(),
                 };
-                self.inbox.with(|core| core.on_want(account, epoch, &want))
+                self.inbox.with(|core| core.on_want(account, connection, &want))
             }
             14 => {
-                self.epoch += u64::from(input.flag());
+                self.connection.0 += u64::from(input.flag());
                 let attach = self.attach(input);
-                self.inbox.with(|core| core.attach(account, self.epoch, &attach));
+                self.inbox.with(|core| core.attach(account, self.connection, &attach));
                 Ok(())
             }
             _ => {
                 let what = input.byte();
                 match what % 3 {
                     _ if what >= 250 => {
-                        self.inbox.with(|core| core.on_unknown_type(account, epoch))
+                        self.inbox.with(|core| core.on_unknown_type(account, connection))
                     }
                     _ if what >= 240 => {
                         let schema = TypeSchema {
                             number: input.byte(),
                             update: vec![input.byte(); 9].into(),
                         };
-                        self.inbox.with(|core| core.on_schema(account, epoch, &schema));
+                        self.inbox.with(|core| core.on_schema(account, connection, &schema));
                     }
                     0 => self.inbox.with(|core| core.detach(account)),
-                    1 => self.inbox.with(|core| core.on_fin(account, epoch)),
+                    1 => self.inbox.with(|core| core.on_fin(account, connection)),
                     _ => {
-                        let sender = if epoch.is_multiple_of(2) {
+                        let sender = if connection.0.is_multiple_of(2) {
                             LostSender::MayAsk
                         } else {
                             LostSender::NeverAsks
@@ -289,7 +298,7 @@ impl Receiving {
 
 fn sending(input: &mut Input<'_>) {
     let mut lane = Outbound::new(LaneId::FIRST, namespace(), receiver());
-    let (mut epoch, mut frames, mut sent) = (1, 0, 0);
+    let (mut connection, mut frames, mut sent) = (ConnectionNumber(1), 0, 0);
     while !input.is_empty() && lane.is_open() {
         let faulty = match input.byte() % 12 {
             0..=2 => {
@@ -306,7 +315,7 @@ fn sending(input: &mut Input<'_>) {
             }
             3 | 4 => {
                 let mut batch = FrameBatch::new();
-                lane.poll(epoch, &mut batch, 1 + usize::from(input.byte()) * 1024);
+                lane.poll(connection, &mut batch, 1 + usize::from(input.byte()) * 1024);
                 while let Some(frame) = batch.pop() {
                     let len = frame.payload.len();
                     assert!(len <= HEADER + Chunk::FIELDS + 2 * CHUNK, "a frame of {len} bytes");
@@ -319,18 +328,18 @@ fn sending(input: &mut Input<'_>) {
             }
             5 => {
                 lane.detach();
-                epoch += 1;
+                connection = connection.next();
                 Ok(())
             }
             6 => {
                 let (next_frame, largest) = (input.near(frames), 1 << (10 + input.byte() % 12));
                 let resumed = Resumed { next_frame, largest, credit: credit(&lane, input) };
                 frames = frames.min(resumed.next_frame);
-                lane.on_resumed(epoch, &resumed).map(drop)
+                lane.on_resumed(connection, &resumed).map(drop)
             }
-            7 | 8 => lane.on_credit(epoch, &credit(&lane, input)).map(drop),
+            7 | 8 => lane.on_credit(connection, &credit(&lane, input)).map(drop),
             9 => {
-                lane.on_reclaim(epoch);
+                lane.on_reclaim(connection);
                 Ok(())
             }
             10 if input.byte() > 200 => {

@@ -7,13 +7,14 @@ use serde::{Serialize, de::DeserializeOwned};
 use super::lanes::{Nobody, namespace, receiver};
 use crate::{
     FrameBatch, LaneId, NodeId, codec,
+    id::ConnectionNumber,
     inbox::{Body, Core, InPlace, Inbox, Next, Source},
-    lane::{AccountId, Epoch, Outbound, Volume},
+    lane::{AccountId, Outbound, Volume},
     wire::{Attach, Control, Credit, Flags, LaneFrame, Records, Resumed},
 };
 
 /// The only connection.
-const EPOCH: Epoch = 1;
+const CONNECTION: ConnectionNumber = ConnectionNumber(1);
 
 /// The size of the largest message.
 const LARGEST: u64 = 1 << 20;
@@ -51,17 +52,18 @@ impl Pair {
             settled: 0,
             wanting: true,
         };
-        let account = inbox.with(|core| core.open(source, EPOCH, &attach)).expect("it is open");
+        let account =
+            inbox.with(|core| core.open(source, CONNECTION, &attach)).expect("it is open");
         let mut sender = Outbound::new(LaneId::FIRST, namespace(), receiver());
         let mut frames = FrameBatch::new();
-        sender.poll(EPOCH, &mut frames, usize::MAX);
+        sender.poll(CONNECTION, &mut frames, usize::MAX);
         frames.pop().expect("it introduces itself");
         let (present, consumed) = Default::default();
         let in_place = InPlace::default();
         let mut pair =
             Self { sender, inbox, in_place, account, frames, present, consumed, lost: 0 };
         let resumed = Resumed { next_frame: 0, largest: LARGEST, credit: pair.granted() };
-        pair.sender.on_resumed(EPOCH, &resumed).expect("an honest answer");
+        pair.sender.on_resumed(CONNECTION, &resumed).expect("an honest answer");
         assert!(pair.sender.credit() > 0);
         pair
     }
@@ -91,7 +93,7 @@ impl Pair {
     /// Panics if the lane rejects that.
     pub fn deliver_nowhere(&mut self) -> u64 {
         let before = self.sender.sent();
-        self.sender.poll(EPOCH, &mut self.frames, usize::MAX);
+        self.sender.poll(CONNECTION, &mut self.frames, usize::MAX);
         while let Some(frame) = self.frames.pop() {
             self.lost += frame.payload.len() as u64;
         }
@@ -100,7 +102,7 @@ impl Pair {
         credit.settled = sent;
         credit.limit_messages += sent;
         credit.limit_bytes += self.lost;
-        self.sender.on_credit(EPOCH, &credit).expect("an honest answer");
+        self.sender.on_credit(CONNECTION, &credit).expect("an honest answer");
         sent - before
     }
 
@@ -111,14 +113,14 @@ impl Pair {
     /// Panics if the receiver rejects a frame.
     pub fn deliver(&mut self) -> u64 {
         let before = self.sender.sent();
-        self.sender.poll(EPOCH, &mut self.frames, usize::MAX);
+        self.sender.poll(CONNECTION, &mut self.frames, usize::MAX);
         while let Some(frame) = self.frames.pop() {
             let LaneFrame::Data(header, records) = LaneFrame::decode(frame.payload).expect("ours")
             else {
                 continue;
             };
             let put = |core: &mut Core| {
-                core.on_data(self.account, EPOCH, &header, records, &self.in_place)
+                core.on_data(self.account, CONNECTION, &header, records, &self.in_place)
             };
             self.inbox.with(put).expect("an honest frame");
         }
@@ -145,7 +147,7 @@ impl Pair {
             self.consumed = Volume::default();
             let Next::Batch(batch) = self.inbox.next(None) else {
                 let credit = self.granted();
-                self.sender.on_credit(EPOCH, &credit).expect("an honest answer");
+                self.sender.on_credit(CONNECTION, &credit).expect("an honest answer");
                 return None;
             };
             let Body::Records(records) = batch.body else {
@@ -161,7 +163,7 @@ impl Pair {
     }
 
     fn granted(&self) -> Credit {
-        match self.inbox.with(|core| core.due(self.account, LaneId::FIRST, EPOCH)).pop() {
+        match self.inbox.with(|core| core.due(self.account, LaneId::FIRST, CONNECTION)).pop() {
             Some(Control::Credit(credit)) => credit,
             other => panic!("expected credit, found {other:?}"),
         }

@@ -3,8 +3,8 @@
 //! A lane is opened in `lanes`, and gets its credit in `credit`. Its messages are stored in `arrive`, and leave through
 //! `take`, or through `work` if the receiver is a worker. `close` hands back the messages that are left.
 //!
-//! An `Epoch` is the number of a connection to a sending node. A lane outlives connections, and is *attached* to at
-//! most one of them. A *slot* is the credit for one job at a worker.
+//! A lane outlives the connections to its sending node, and is *attached* to at most one of them. A *slot* is the
+//! credit for one job at a worker.
 
 mod activity;
 mod arrive;
@@ -39,7 +39,8 @@ use super::{
 use crate::{
     LaneId, NodeId,
     headers::HeaderBlock,
-    lane::{AccountId, Epoch, ErasedQueue, Inbound, Volume, Window},
+    id::ConnectionNumber,
+    lane::{AccountId, ErasedQueue, Inbound, Volume, Window},
     wire::{Closed, Credit, NackReason, ReceiverKind, Report, Resumed},
 };
 
@@ -169,19 +170,19 @@ pub(crate) enum Next {
 
 /// A call to a sender, made once the lock is free. See [`Upstream`] and [`LocalSender`].
 pub(crate) enum Effect {
-    Kind(Arc<dyn Upstream>, Epoch, LaneId, ReceiverKind),
-    Resumed(Arc<dyn Upstream>, Epoch, Resumed),
-    Credit(Arc<dyn Upstream>, Epoch, Credit),
-    SendCredit(Arc<dyn Upstream>, Epoch, LaneId),
-    PiggybackCredit(Arc<dyn Upstream>, Epoch, LaneId),
-    Stop(Arc<dyn Upstream>, Epoch, LaneId),
-    Closed(Arc<dyn Upstream>, Epoch, Closed),
+    Kind(Arc<dyn Upstream>, ConnectionNumber, LaneId, ReceiverKind),
+    Resumed(Arc<dyn Upstream>, ConnectionNumber, Resumed),
+    Credit(Arc<dyn Upstream>, ConnectionNumber, Credit),
+    SendCredit(Arc<dyn Upstream>, ConnectionNumber, LaneId),
+    PiggybackCredit(Arc<dyn Upstream>, ConnectionNumber, LaneId),
+    Stop(Arc<dyn Upstream>, ConnectionNumber, LaneId),
+    Closed(Arc<dyn Upstream>, ConnectionNumber, Closed),
     Granted(Arc<dyn LocalSender>),
     StopLocal(Arc<dyn LocalSender>),
     Returned(Arc<dyn LocalSender>, Vec<Batch>),
     Taken(Arc<dyn LocalSender>, u64),
     Skipped(Arc<dyn LocalSender>, Body),
-    Report(Arc<dyn Upstream>, Epoch, Report),
+    Report(Arc<dyn Upstream>, ConnectionNumber, Report),
     JobSettled {
         sender: Arc<dyn LocalSender>,
         number: u64,
@@ -195,19 +196,21 @@ impl Effect {
     /// Notifies the sender that this is for. The lock of the inbox must be free.
     pub(crate) fn run(self) {
         match self {
-            Self::Kind(upstream, epoch, lane, kind) => upstream.kind(epoch, lane, kind),
-            Self::Resumed(upstream, epoch, resumed) => upstream.resumed(epoch, resumed),
-            Self::Credit(upstream, epoch, credit) => upstream.credit(epoch, credit),
-            Self::SendCredit(upstream, epoch, lane) => upstream.send_credit(epoch, lane),
-            Self::PiggybackCredit(upstream, epoch, lane) => upstream.piggyback_credit(epoch, lane),
-            Self::Stop(upstream, epoch, lane) => upstream.stop(epoch, lane),
-            Self::Closed(upstream, epoch, closed) => upstream.closed(epoch, closed),
+            Self::Kind(upstream, connection, lane, kind) => upstream.kind(connection, lane, kind),
+            Self::Resumed(upstream, connection, resumed) => upstream.resumed(connection, resumed),
+            Self::Credit(upstream, connection, credit) => upstream.credit(connection, credit),
+            Self::SendCredit(upstream, connection, lane) => upstream.send_credit(connection, lane),
+            Self::PiggybackCredit(upstream, connection, lane) => {
+                upstream.piggyback_credit(connection, lane)
+            }
+            Self::Stop(upstream, connection, lane) => upstream.stop(connection, lane),
+            Self::Closed(upstream, connection, closed) => upstream.closed(connection, closed),
             Self::Granted(sender) => sender.granted(),
             Self::StopLocal(sender) => sender.stop(),
             Self::Returned(sender, batches) => sender.returned(batches),
             Self::Taken(sender, count) => sender.taken(count),
             Self::Skipped(sender, message) => sender.skipped(message),
-            Self::Report(upstream, epoch, report) => upstream.report(epoch, report),
+            Self::Report(upstream, connection, report) => upstream.report(connection, report),
             Self::JobSettled { sender, number, nack, value } => {
                 sender.job_settled(number, nack, value);
             }

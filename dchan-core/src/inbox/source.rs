@@ -8,35 +8,35 @@ use rangemap::RangeSet;
 use super::{Batch, Body, Inbox};
 use crate::{
     LaneId, NodeId,
-    lane::Epoch,
+    id::ConnectionNumber,
     wire::{Closed, Credit, Flags, NackReason, ReceiverKind, Report, Resumed},
 };
 
-/// Sends control messages about a lane to its sending node. `epoch` is the number of the connection that the lane is
-/// attached to. Where a method takes the lane's last connection instead, the message may be sent on a newer connection,
-/// but never to another process of that node.
+/// Sends control messages about a lane to its sending node. `connection` is the one that the lane is attached to. Where
+/// a method takes the lane's last connection instead, the message may be sent on a newer connection, but never to
+/// another process of that node.
 pub(crate) trait Upstream: Send + Sync {
     /// Announces the kind of a lane's receiver.
-    fn kind(&self, epoch: Epoch, lane: LaneId, kind: ReceiverKind);
+    fn kind(&self, connection: ConnectionNumber, lane: LaneId, kind: ReceiverKind);
     /// Answers `Attach`.
-    fn resumed(&self, epoch: Epoch, resumed: Resumed);
+    fn resumed(&self, connection: ConnectionNumber, resumed: Resumed);
     /// Reports taken messages of a lane that is about to be removed.
-    fn credit(&self, epoch: Epoch, credit: Credit);
+    fn credit(&self, connection: ConnectionNumber, credit: Credit);
     /// Reports taken messages and outcomes of jobs, and grants and reclaims credit, as soon as possible. All of this is
     /// read from the inbox when the frame is created.
-    fn send_credit(&self, epoch: Epoch, lane: LaneId);
+    fn send_credit(&self, connection: ConnectionNumber, lane: LaneId);
     /// As [`send_credit`](Self::send_credit), but with the next frame to that node.
-    fn piggyback_credit(&self, epoch: Epoch, lane: LaneId);
-    /// Asks the sending node to send no more messages. `epoch`: the last connection of the lane.
-    fn stop(&self, epoch: Epoch, lane: LaneId);
+    fn piggyback_credit(&self, connection: ConnectionNumber, lane: LaneId);
+    /// Asks the sending node to send no more messages. `connection`: the last connection of the lane.
+    fn stop(&self, connection: ConnectionNumber, lane: LaneId);
     /// Reports the outcomes of jobs of a lane that is about to be removed.
-    fn report(&self, epoch: Epoch, report: Report);
-    /// Reports the end of the lane, and keeps that until the sending node confirms it. `epoch`: the last connection of
-    /// the lane.
-    fn closed(&self, epoch: Epoch, closed: Closed);
+    fn report(&self, connection: ConnectionNumber, report: Report);
+    /// Reports the end of the lane, and keeps that until the sending node confirms it. `connection`: the last
+    /// connection of the lane.
+    fn closed(&self, connection: ConnectionNumber, closed: Closed);
     /// Reports jobs that are done, of a lane that was given up. Does nothing if the process that opened the lane is
-    /// gone. `epoch`: the last connection of the lane. Called with the lock of the inbox.
-    fn done_late(&self, epoch: Epoch, lane: LaneId, jobs: &RangeSet<u64>);
+    /// gone. `connection`: the last connection of the lane. Called with the lock of the inbox.
+    fn done_late(&self, connection: ConnectionNumber, lane: LaneId, jobs: &RangeSet<u64>);
     /// Whether a job was reported by [`done_late`](Self::done_late), and the sending node's verdict on it is pending or
     /// has arrived. Called with the lock of the inbox.
     fn is_late(&self, lane: LaneId, job: u64) -> bool;

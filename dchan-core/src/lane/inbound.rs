@@ -1,7 +1,6 @@
 //! The receiving side of a lane: sequence checks and reassembly.
 //!
-//! A lane outlives its connections. Each has a higher *epoch* than the one before, and 0 stands for none. The lane is
-//! *attached* to one at a time, and ignores the frames of all others.
+//! A lane outlives its connections. It is *attached* to one at a time, and ignores the frames of all others.
 //!
 //! Frames and messages are numbered separately (`frame_no` and `seq`): a frame has several small messages, or one
 //! *chunk* of a large one. A message is *skipped* if the receiver could not decode it. Each acknowledgement lists the
@@ -9,18 +8,21 @@
 
 use bytes::Bytes;
 
-use super::{Epoch, LaneFault, Volume};
-use crate::wire::{CHUNK, Chunk, DataHeader, Flags, Records, Skipped, WireError, check_headers};
+use super::{LaneFault, Volume};
+use crate::{
+    id::ConnectionNumber,
+    wire::{CHUNK, Chunk, DataHeader, Flags, Records, Skipped, WireError, check_headers},
+};
 
 /// The receiving side of a lane. It checks that each message arrives exactly once and in order, and reassembles large
 /// messages from their chunks.
 #[derive(Debug, Default)]
 #[cfg_attr(test, derive(Clone, Hash))]
 pub(crate) struct Inbound {
-    /// The connection that the lane is attached to, or 0.
-    epoch: Epoch,
+    /// The connection that the lane is attached to.
+    connection: ConnectionNumber,
     /// The newest connection that the lane was ever attached to.
-    newest: Epoch,
+    newest: ConnectionNumber,
     /// The number of the first frame that has not arrived.
     next_frame: u64,
     /// The number of the first message that has not arrived.
@@ -75,17 +77,17 @@ pub(crate) enum ChunkOutcome {
 }
 
 impl Inbound {
-    /// Starts or resumes the lane on connection `epoch`. The sending node knows that all messages below `settled` are
+    /// Starts or resumes the lane on `connection`. The sending node knows that all messages below `settled` are
     /// settled. Returns `false` and changes nothing if the connection is not newer than the last one; its `Attach` then
     /// needs no response.
-    pub(crate) fn attach(&mut self, epoch: Epoch, settled: u64) -> bool {
-        if epoch <= self.newest {
+    pub(crate) fn attach(&mut self, connection: ConnectionNumber, settled: u64) -> bool {
+        if connection <= self.newest {
             return false;
         }
 
         self.detach();
-        self.epoch = epoch;
-        self.newest = epoch;
+        self.connection = connection;
+        self.newest = connection;
         // A sending node that has finished repeats its `Fin` on each connection.
         self.finished = false;
         self.confirm(settled);
@@ -97,25 +99,25 @@ impl Inbound {
     /// The chunks of an incomplete large message are discarded, and the sending node retransmits them. Keeping them
     /// would let disconnected lanes hold buffer capacity that no other lane can use, and two such lanes could deadlock.
     pub(crate) fn detach(&mut self) {
-        self.epoch = 0;
+        self.connection = ConnectionNumber::NONE;
         if let Some(partial) = self.partial.take() {
             self.next_frame = partial.first_frame;
         }
     }
 
-    /// Returns the connection that the lane is attached to, or 0.
-    pub(crate) fn epoch(&self) -> Epoch {
-        self.epoch
+    /// Returns the connection that the lane is attached to.
+    pub(crate) fn connection(&self) -> ConnectionNumber {
+        self.connection
     }
 
-    /// Returns the newest connection that the lane was ever attached to, or 0.
-    pub(crate) fn newest(&self) -> Epoch {
+    /// Returns the newest connection that the lane was ever attached to.
+    pub(crate) fn newest(&self) -> ConnectionNumber {
         self.newest
     }
 
-    /// Whether the lane is attached to connection `epoch`. If not, its frames from that connection are ignored.
-    pub(crate) fn is_attached(&self, epoch: Epoch) -> bool {
-        epoch != 0 && epoch == self.epoch
+    /// Whether the lane is attached to `connection`. If not, its frames from that connection are ignored.
+    pub(crate) fn is_attached(&self, connection: ConnectionNumber) -> bool {
+        connection != ConnectionNumber::NONE && connection == self.connection
     }
 
     /// The number of the first frame that has not arrived.
@@ -160,10 +162,10 @@ impl Inbound {
         self.settled == self.next_seq
     }
 
-    /// Handles `Fin` from the connection `epoch`: no more messages will arrive in this lane. Discards an incomplete
-    /// large message. Does nothing if the lane is not in that connection.
-    pub(crate) fn on_fin(&mut self, epoch: Epoch) {
-        if epoch == self.epoch {
+    /// Handles `Fin` from `connection`: no more messages will arrive in this lane. Discards an incomplete large
+    /// message. Does nothing if the lane is not in that connection.
+    pub(crate) fn on_fin(&mut self, connection: ConnectionNumber) {
+        if connection == self.connection {
             self.finished = true;
             self.partial = None;
         }
@@ -183,12 +185,12 @@ impl Inbound {
     /// succeeds. Every message that the lane counts is therefore delivered, so the lane can always end.
     pub(crate) fn on_data(
         &mut self,
-        epoch: Epoch,
+        connection: ConnectionNumber,
         header: &DataHeader,
         records: Records,
         admit: impl FnOnce(Volume) -> Result<(), LaneFault>,
     ) -> Result<Option<(Arrival, u64)>, LaneFault> {
-        if epoch != self.epoch {
+        if connection != self.connection {
             return Ok(None);
         }
         if self.partial.is_some() {
@@ -208,13 +210,13 @@ impl Inbound {
     /// credit for the chunk, and the lane changes only if that succeeds.
     pub(crate) fn on_chunk(
         &mut self,
-        epoch: Epoch,
+        connection: ConnectionNumber,
         header: &DataHeader,
         chunk: Chunk,
         max: u64,
         admit: impl FnOnce(Volume) -> Result<(), LaneFault>,
     ) -> Result<ChunkOutcome, LaneFault> {
-        if epoch != self.epoch {
+        if connection != self.connection {
             return Ok(ChunkOutcome::Ignored);
         }
 
@@ -328,7 +330,7 @@ impl Inbound {
 
     /// Whether the lane is in a connection.
     pub(crate) fn has_connection(&self) -> bool {
-        self.epoch != 0
+        self.connection != ConnectionNumber::NONE
     }
 }
 

@@ -3,6 +3,11 @@ use crate::wire::put_record_header;
 
 const MAX: u64 = 1 << 20;
 
+const FIRST: ConnectionNumber = ConnectionNumber(1);
+const SECOND: ConnectionNumber = ConnectionNumber(2);
+const THIRD: ConnectionNumber = ConnectionNumber(3);
+const FOURTH: ConnectionNumber = ConnectionNumber(4);
+
 fn records(bodies: &[&[u8]]) -> Records {
     let mut all = bytes::BytesMut::new();
     for body in bodies {
@@ -29,7 +34,7 @@ fn free(_: Volume) -> Result<(), LaneFault> {
 
 fn attached() -> Inbound {
     let mut inbound = Inbound::default();
-    assert!(inbound.attach(1, 0));
+    assert!(inbound.attach(FIRST, 0));
     inbound
 }
 
@@ -37,11 +42,16 @@ fn attached() -> Inbound {
 fn messages_come_in_order_and_are_counted() {
     let mut inbound = attached();
     let (arrival, bytes) = inbound
-        .on_data(1, &header(0, 0, 2), records(&[b"ab", b"c"]), free)
+        .on_data(FIRST, &header(0, 0, 2), records(&[b"ab", b"c"]), free)
         .unwrap()
         .unwrap();
     assert_eq!((arrival.count, bytes), (2, 3));
-    assert!(inbound.on_data(1, &header(1, 2, 1), records(&[b""]), free).unwrap().is_some());
+    assert!(
+        inbound
+            .on_data(FIRST, &header(1, 2, 1), records(&[b""]), free)
+            .unwrap()
+            .is_some()
+    );
     assert_eq!((inbound.received(), inbound.next_frame(), inbound.settled()), (3, 2, 0));
     inbound.take(3);
     assert!(inbound.is_drained() && !inbound.is_finished());
@@ -52,7 +62,7 @@ fn what_does_not_follow_is_a_fault() {
     let mut inbound = attached();
     let data = |inbound: &mut Inbound, header| {
         inbound
-            .on_data(1, &header, records(&[b"a"]), free)
+            .on_data(FIRST, &header, records(&[b"a"]), free)
             .map(|arrival| arrival.is_some())
     };
     let found = data(&mut inbound, header(1, 0, 1));
@@ -62,40 +72,44 @@ fn what_does_not_follow_is_a_fault() {
     assert!(matches!(data(&mut inbound, header(0, 0, 2)), Err(LaneFault::Wire(_))));
     let fault = LaneFault::Credit { what: "messages", expected: 0, found: 1 };
     let none = |_| Err(fault.clone());
-    let found = inbound.on_data(1, &header(0, 0, 1), records(&[b"a"]), none).map(|_| ());
+    let found = inbound.on_data(FIRST, &header(0, 0, 1), records(&[b"a"]), none).map(|_| ());
     assert_eq!(found, Err(fault.clone()));
     let part = chunk(true, true, 1, 1);
-    assert_eq!(inbound.on_chunk(1, &header(0, 0, 1), part, MAX, none).map(|_| ()), Err(fault));
+    assert_eq!(inbound.on_chunk(FIRST, &header(0, 0, 1), part, MAX, none).map(|_| ()), Err(fault));
     assert_eq!((inbound.next_frame(), inbound.is_drained()), (0, true), "a fault changes nothing");
     assert_eq!(data(&mut inbound, header(0, 0, 1)), Ok(true));
-    inbound.on_fin(1);
+    inbound.on_fin(FIRST);
     assert_eq!(data(&mut inbound, header(1, 1, 1)), Err(LaneFault::Finished));
 }
 
 #[test]
 fn only_the_present_connection_counts_and_there_is_no_way_back() {
     let mut inbound = attached();
-    let one = |inbound: &mut Inbound, epoch| {
+    let one = |inbound: &mut Inbound, connection| {
         inbound
-            .on_data(epoch, &header(0, 0, 1), records(&[b"a"]), free)
+            .on_data(connection, &header(0, 0, 1), records(&[b"a"]), free)
             .unwrap()
             .is_some()
     };
     inbound.detach();
-    assert!(!one(&mut inbound, 1) && !inbound.is_attached(1) && !inbound.is_attached(0));
-    assert!(!inbound.attach(1, 0), "the connection that was cut");
-    assert!(inbound.attach(3, 0) && inbound.is_attached(3));
-    assert!(!inbound.attach(2, 0) && inbound.is_attached(3));
-    assert!(!one(&mut inbound, 1) && !one(&mut inbound, 2) && !one(&mut inbound, 4));
-    inbound.on_fin(2);
+    assert!(
+        !one(&mut inbound, FIRST)
+            && !inbound.is_attached(FIRST)
+            && !inbound.is_attached(ConnectionNumber::NONE)
+    );
+    assert!(!inbound.attach(FIRST, 0), "the connection that was cut");
+    assert!(inbound.attach(THIRD, 0) && inbound.is_attached(THIRD));
+    assert!(!inbound.attach(SECOND, 0) && inbound.is_attached(THIRD));
+    assert!(!one(&mut inbound, FIRST) && !one(&mut inbound, SECOND) && !one(&mut inbound, FOURTH));
+    inbound.on_fin(SECOND);
     assert!(!inbound.is_finished());
     let outcome =
-        inbound.on_chunk(2, &header(0, 0, 0), chunk(true, false, 1 << 17, CHUNK), MAX, free);
+        inbound.on_chunk(SECOND, &header(0, 0, 0), chunk(true, false, 1 << 17, CHUNK), MAX, free);
     assert!(matches!(outcome, Ok(ChunkOutcome::Ignored)));
-    assert!(one(&mut inbound, 3));
-    inbound.on_fin(3);
+    assert!(one(&mut inbound, THIRD));
+    inbound.on_fin(THIRD);
     assert!(inbound.is_finished());
-    assert!(inbound.attach(4, 0) && !inbound.is_finished(), "the sender says it again");
+    assert!(inbound.attach(FOURTH, 0) && !inbound.is_finished(), "the sender says it again");
 }
 
 #[test]
@@ -104,7 +118,7 @@ fn a_large_message_is_put_together() {
     let total = 2 * CHUNK as u64 + 5;
     for (at, last, len) in [(0, false, CHUNK), (1, false, CHUNK), (2, true, 5)] {
         let part = chunk(at == 0, last, total, len);
-        let outcome = inbound.on_chunk(1, &header(at, 0, u32::from(last)), part, MAX, free);
+        let outcome = inbound.on_chunk(FIRST, &header(at, 0, u32::from(last)), part, MAX, free);
         let done = match outcome.unwrap() {
             ChunkOutcome::Ignored => panic!("the chunk is of this connection"),
             ChunkOutcome::Stored => None,
@@ -125,18 +139,18 @@ fn a_large_message_that_is_cut_begins_anew() {
     for supersede in [false, true] {
         let mut inbound = attached();
         let total = 2 * CHUNK as u64;
-        assert!(inbound.on_data(1, &header(0, 0, 1), records(&[b"a"]), free).is_ok());
+        assert!(inbound.on_data(FIRST, &header(0, 0, 1), records(&[b"a"]), free).is_ok());
         let first = || chunk(true, false, total, CHUNK);
-        assert!(inbound.on_chunk(1, &header(1, 1, 0), first(), MAX, free).is_ok());
+        assert!(inbound.on_chunk(FIRST, &header(1, 1, 0), first(), MAX, free).is_ok());
         assert_eq!(inbound.next_frame(), 2);
         if !supersede {
             inbound.detach();
         }
-        assert!(inbound.attach(2, 0));
+        assert!(inbound.attach(SECOND, 0));
         assert_eq!((inbound.next_frame(), inbound.received()), (1, 1));
-        assert!(inbound.on_chunk(2, &header(1, 1, 0), first(), MAX, free).is_ok());
+        assert!(inbound.on_chunk(SECOND, &header(1, 1, 0), first(), MAX, free).is_ok());
         let last = chunk(false, true, total, CHUNK);
-        let outcome = inbound.on_chunk(2, &header(2, 1, 1), last, MAX, free);
+        let outcome = inbound.on_chunk(SECOND, &header(2, 1, 1), last, MAX, free);
         assert!(matches!(outcome, Ok(ChunkOutcome::Completed(_))));
     }
 }
@@ -145,7 +159,7 @@ fn a_large_message_that_is_cut_begins_anew() {
 fn parts_that_do_not_fit_are_faults() {
     let (total, len) = (2 * CHUNK as u64, CHUNK);
     let part =
-        |part, count| attached().on_chunk(1, &header(0, 0, count), part, MAX, free).map(|_| ());
+        |part, count| attached().on_chunk(FIRST, &header(0, 0, count), part, MAX, free).map(|_| ());
     assert_eq!(part(chunk(true, false, total, len), 0), Ok(()));
     assert!(part(chunk(false, false, total, len), 0).is_err(), "no beginning");
     assert!(part(chunk(true, false, total, len - 1), 0).is_err(), "a crumb");
@@ -160,19 +174,22 @@ fn parts_that_do_not_fit_are_faults() {
     let mut inbound = attached();
     assert!(
         inbound
-            .on_chunk(1, &header(0, 0, 0), chunk(true, false, total, len), MAX, free)
+            .on_chunk(FIRST, &header(0, 0, 0), chunk(true, false, total, len), MAX, free)
             .is_ok()
     );
-    assert!(inbound.on_data(1, &header(1, 0, 1), records(&[b"a"]), free).is_err(), "in the midst");
+    assert!(
+        inbound.on_data(FIRST, &header(1, 0, 1), records(&[b"a"]), free).is_err(),
+        "in the midst"
+    );
     let another = LaneFault::Part("another one has begun");
-    let found = inbound.on_chunk(1, &header(1, 0, 1), chunk(true, true, total, len), MAX, free);
+    let found = inbound.on_chunk(FIRST, &header(1, 0, 1), chunk(true, true, total, len), MAX, free);
     assert_eq!(found.map(|_| ()), Err(another.clone()), "a beginning");
     let found =
-        inbound.on_chunk(1, &header(1, 0, 0), chunk(false, false, total + 1, len), MAX, free);
+        inbound.on_chunk(FIRST, &header(1, 0, 0), chunk(false, false, total + 1, len), MAX, free);
     assert_eq!(found.map(|_| ()), Err(another), "of another length");
     assert!(
         inbound
-            .on_chunk(1, &header(1, 0, 1), chunk(false, true, total, len), MAX, free)
+            .on_chunk(FIRST, &header(1, 0, 1), chunk(false, true, total, len), MAX, free)
             .is_ok()
     );
 }
@@ -182,7 +199,7 @@ fn what_was_skipped_is_told_until_the_sender_knows() {
     let mut inbound = attached();
     assert!(
         inbound
-            .on_data(1, &header(0, 0, 4), records(&[b"a", b"b", b"c", b"d"]), free)
+            .on_data(FIRST, &header(0, 0, 4), records(&[b"a", b"b", b"c", b"d"]), free)
             .is_ok()
     );
     inbound.take(1);
@@ -193,11 +210,11 @@ fn what_was_skipped_is_told_until_the_sender_knows() {
     assert!(inbound.check_unconfirmed(3).is_ok());
     assert_eq!(inbound.check_unconfirmed(2), Err(LaneFault::Unconfirmed { expected: 2, found: 3 }));
     let confirming = DataHeader { settled: 2, ..header(1, 4, 1) };
-    assert!(inbound.on_data(1, &confirming, records(&[b"e"]), free).is_ok());
+    assert!(inbound.on_data(FIRST, &confirming, records(&[b"e"]), free).is_ok());
     assert_eq!(inbound.skipped(), Skipped::from_iter([3]));
-    assert!(inbound.attach(2, 3));
+    assert!(inbound.attach(SECOND, 3));
     assert_eq!(inbound.skipped(), Skipped::from_iter([3]));
-    assert!(inbound.attach(3, 4));
+    assert!(inbound.attach(THIRD, 4));
     assert_eq!(inbound.skipped(), Skipped::default());
 }
 
@@ -206,12 +223,17 @@ fn an_abandoned_lane_is_over() {
     let mut inbound = attached();
     assert!(
         inbound
-            .on_chunk(1, &header(0, 0, 0), chunk(true, false, 1 << 17, CHUNK), MAX, free)
+            .on_chunk(FIRST, &header(0, 0, 0), chunk(true, false, 1 << 17, CHUNK), MAX, free)
             .is_ok()
     );
     inbound.abandon();
-    assert!(inbound.is_finished() && inbound.is_drained() && !inbound.is_attached(1));
-    assert!(inbound.on_data(1, &header(1, 0, 1), records(&[b"a"]), free).unwrap().is_none());
+    assert!(inbound.is_finished() && inbound.is_drained() && !inbound.is_attached(FIRST));
+    assert!(
+        inbound
+            .on_data(FIRST, &header(1, 0, 1), records(&[b"a"]), free)
+            .unwrap()
+            .is_none()
+    );
 }
 
 #[test]
@@ -232,12 +254,12 @@ fn damaged_headers_are_a_fault() {
     let (mut inbound, mut record) = (attached(), [0; 4].to_vec());
     put_record_header(&mut record, DAMAGED.len(), Flags::HEADERS);
     record.extend_from_slice(DAMAGED);
-    let found = inbound.on_data(1, &header(0, 0, 1), Records(record.into()), free);
+    let found = inbound.on_data(FIRST, &header(0, 0, 1), Records(record.into()), free);
     assert!(matches!(found, Err(LaneFault::Wire(_))));
     let total = 2 * CHUNK as u64;
     let part = Chunk { flags: Flags::HEADERS, ..chunk(true, false, total, CHUNK) };
     let part = Chunk { body: [&[0xff; 9], &part.body[9..]].concat().into(), ..part };
-    let found = inbound.on_chunk(1, &header(0, 0, 0), part, MAX, free);
+    let found = inbound.on_chunk(FIRST, &header(0, 0, 0), part, MAX, free);
     assert!(matches!(found, Err(LaneFault::Wire(_))));
     assert_eq!((inbound.next_frame(), inbound.is_drained()), (0, true), "a fault changes nothing");
 }

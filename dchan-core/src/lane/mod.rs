@@ -137,7 +137,3 @@ impl std::ops::AddAssign for Volume {
         *self = *self + other;
     }
 }
-
-/// Numbers the successive connections to a peer; 0 means that there has been none. A lane never returns to an older
-/// connection, so the number keeps increasing for as long as any lane remembers one.
-pub(crate) type Epoch = u64;

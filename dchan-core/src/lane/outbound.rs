@@ -10,8 +10,8 @@
 //!
 //! # Words
 //!
-//! - An *epoch* is the number of a connection, and 0 stands for none. On each connection, the lane sends `Attach` and
-//!   waits for the answer. It sends a `Want` to request or return credit, and `Fin` as its last frame.
+//! - On each connection, the lane sends `Attach` and waits for the answer. It sends a `Want` to request or return
+//!   credit, and `Fin` as its last frame.
 //! - A `Volume` is a number of messages and of bytes. `accepted` and `sent` are totals since the lane began, so their
 //!   difference is what waits to be sent. The number of a message is also called `seq`.
 //! - The *front* is the oldest unsent frame. A *large* message has several frames, one for each chunk.
@@ -35,12 +35,12 @@ use self::{
     types::{LastShape, SentTypes},
 };
 use super::{
-    ACK_BATCH, Epoch, Ledger, Volume,
+    ACK_BATCH, Ledger, Volume,
     send_buffer::{SendBuffer, SentFrame},
 };
 use crate::{
     Boot, LaneId, Namespace, ReceiverId,
-    id::JobOrigin,
+    id::{ConnectionNumber, JobOrigin},
     wire::{RECORD_HEADER, ReceiverKind},
 };
 
@@ -89,10 +89,10 @@ pub(crate) struct Outbound {
     pub(crate) id: LaneId,
     pub(crate) namespace: Namespace,
     pub(crate) receiver: ReceiverId,
-    /// The connection that the lane is in, or 0 while it is detached.
-    epoch: Epoch,
+    /// The connection that the lane is in, or none while it is detached.
+    connection: ConnectionNumber,
     /// The newest connection in which `Attach` was sent.
-    newest: Epoch,
+    newest: ConnectionNumber,
     /// `Attach` was sent in an earlier connection, too.
     resumes: bool,
     /// Sent frames with unsettled messages, oldest first. The last of them has the number `next_frame - 1`.
@@ -148,8 +148,8 @@ impl Outbound {
             id,
             namespace,
             receiver,
-            epoch: 0,
-            newest: 0,
+            connection: ConnectionNumber::NONE,
+            newest: ConnectionNumber::NONE,
             resumes: false,
             phase: Phase::Detached,
             unsent: SendBuffer::default(),
@@ -225,15 +225,15 @@ impl Outbound {
         self.phase == Phase::Attached
     }
 
-    /// Whether the lane is attached, and `epoch` is its connection. Frames of any other connection do not count
+    /// Whether the lane is attached, and `connection` is its connection. Frames of any other connection do not count
     /// (protocol rule 11).
-    fn is_attached_to(&self, epoch: Epoch) -> bool {
-        self.is_attached() && epoch == self.epoch
+    fn is_attached_to(&self, connection: ConnectionNumber) -> bool {
+        self.is_attached() && connection == self.connection
     }
 
     /// Whether `Attach` was ever sent, so that the receiver may know of the lane.
     pub(crate) fn was_announced(&self) -> bool {
-        self.newest != 0
+        self.newest != ConnectionNumber::NONE
     }
 
     /// Whether the lane is neither stopping nor over. It may still lack a connection or credit.
@@ -241,13 +241,13 @@ impl Outbound {
         self.phase != Phase::Ended && !self.signals.stopping
     }
 
-    /// Whether the receiver may still exist, after the peer has reported on connection `epoch` that the lane is closed.
-    /// Call this before [`on_closed`](Self::on_closed).
+    /// Whether the receiver may still exist, after the peer has reported on `connection` that the lane is closed. Call
+    /// this before [`on_closed`](Self::on_closed).
     ///
     /// The peer may have abandoned the lane while the link was down, which implies nothing about the receiver. If the
     /// lane was started or resumed on this connection, the receiver itself has closed it.
-    pub(crate) fn may_have_live_receiver(&self, epoch: Epoch) -> bool {
-        if self.newest != epoch {
+    pub(crate) fn may_have_live_receiver(&self, connection: ConnectionNumber) -> bool {
+        if self.newest != connection {
             // The lane has sent no `Attach` on this connection, so the report is about an earlier connection.
             return self.was_announced();
         }

@@ -10,7 +10,7 @@ fn half_sent() -> (Outbound, Vec<u8>) {
     send_as(&mut lane, &body, Flags::AT_LEAST_ONCE, None);
     send(&mut lane, b"behind");
     let mut batch = FrameBatch::new();
-    assert!(lane.poll(1, &mut batch, CHUNK));
+    assert!(lane.poll(FIRST, &mut batch, CHUNK));
     assert_eq!(batch.len(), 2);
     (lane, body)
 }
@@ -20,14 +20,14 @@ fn a_stop_lets_a_large_message_that_has_begun_go_to_its_end() {
     let (mut lane, _) = half_sent();
     assert!(lane.stop().is_empty(), "what goes before it may come back yet");
     assert!(!lane.is_open() && lane.credit() == 0 && !lane.request_credit());
-    let frames = polled(&mut lane, 1);
+    let frames = polled(&mut lane, FIRST);
     assert_eq!(frames.len(), 3, "two parts and the end: {frames:?}");
     assert!(matches!(frames[2], LaneFrame::Fin));
-    assert!(!lane.has_frames_for(1) && polled(&mut lane, 1).is_empty());
+    assert!(!lane.has_frames_for(FIRST) && polled(&mut lane, FIRST).is_empty());
     assert_eq!(lane.ledger().in_flight, 3);
     // `Fin` is repeated in a new connection, once all frames have arrived.
-    resume(&mut lane, 2, 3, credit(1, 5, 1 << 20)).unwrap();
-    let frames = polled(&mut lane, 2);
+    resume(&mut lane, SECOND, 3, credit(1, 5, 1 << 20)).unwrap();
+    let frames = polled(&mut lane, SECOND);
     assert!(matches!(frames[..], [LaneFrame::Chunk(..), LaneFrame::Fin]), "{frames:?}");
     let back = lane.on_closed(2, &Skipped::default()).unwrap();
     assert_eq!(bodies(&back), [b"behind"]);
@@ -50,19 +50,19 @@ fn a_lane_that_is_over_keeps_no_room() {
 fn what_was_not_handed_comes_back_behind_what_was() {
     let mut lane = attached(5, 100);
     send(&mut lane, b"taken");
-    polled(&mut lane, 1);
-    lane.on_credit(1, &credit(1, 5, 100)).unwrap();
+    polled(&mut lane, FIRST);
+    lane.on_credit(FIRST, &credit(1, 5, 100)).unwrap();
     let mut settled = lane.clone();
     send(&mut settled, b"not handed");
     let back = settled.stop();
     assert_eq!(bodies(&back), [b"not handed"]);
     assert_eq!(settled.ledger().in_flight, 0);
     send(&mut lane, b"handed");
-    polled(&mut lane, 1);
+    polled(&mut lane, FIRST);
     send(&mut lane, b"not handed");
     assert!(lane.stop().is_empty());
-    assert!(matches!(polled(&mut lane, 1)[..], [LaneFrame::Fin]), "nothing more is handed");
-    assert!(!lane.has_ended() && settled.has_frames_for(1) && !settled.has_ended());
+    assert!(matches!(polled(&mut lane, FIRST)[..], [LaneFrame::Fin]), "nothing more is handed");
+    assert!(!lane.has_ended() && settled.has_frames_for(FIRST) && !settled.has_ended());
     assert_eq!(
         bodies(&lane.on_closed(1, &Skipped::default()).unwrap()),
         [&b"handed"[..], b"not handed"]
@@ -74,13 +74,13 @@ fn behind_the_end_nothing_is_given_back() {
     let mut lane = attached(5, 100);
     send(&mut lane, b"handed");
     let permit = lane.reserve();
-    assert!(lane.on_reclaim(1));
-    polled(&mut lane, 1);
+    assert!(lane.on_reclaim(FIRST));
+    polled(&mut lane, FIRST);
     assert!(lane.stop().is_empty());
-    assert!(matches!(polled(&mut lane, 1)[..], [LaneFrame::Fin]));
+    assert!(matches!(polled(&mut lane, FIRST)[..], [LaneFrame::Fin]));
     // A permit is dropped, and a late `Reclaim` arrives: the receiver has freed all credit already.
-    assert!(!lane.unreserve(permit) && !lane.on_reclaim(1));
-    assert!(!lane.has_frames_for(1) && polled(&mut lane, 1).is_empty());
+    assert!(!lane.unreserve(permit) && !lane.on_reclaim(FIRST));
+    assert!(!lane.has_frames_for(FIRST) && polled(&mut lane, FIRST).is_empty());
     assert!(lane.on_closed(1, &Skipped::default()).unwrap().is_empty());
     assert_eq!(lane.ledger().taken, 1);
 }
@@ -103,7 +103,7 @@ fn a_death_makes_unknown_what_was_handed() {
     let sent = tracked(&mut lane, b"handed");
     let cell = Arc::<ReceiptCell>::default();
     send_as(&mut lane, b"again", Flags::AT_LEAST_ONCE, Some(cell.clone()));
-    polled(&mut lane, 1);
+    polled(&mut lane, FIRST);
     let waits = tracked(&mut lane, b"waits");
     let back = lane.abort();
     assert_eq!(bodies(&back), [b"again".to_vec(), b"waits".to_vec()]);
@@ -120,15 +120,15 @@ fn a_death_makes_unknown_what_was_handed() {
     assert_eq!(account(&lane), [3, 0, 1, 0, 0]);
     sent.settle(Outcome::Taken);
     assert_eq!(sent.outcome(), Some(Outcome::Unknown), "an outcome is final");
-    lane.on_credit(1, &credit(2, 9, 100)).unwrap();
+    lane.on_credit(FIRST, &credit(2, 9, 100)).unwrap();
     assert_eq!(account(&lane), [3, 0, 1, 0, 0], "late");
-    assert!(polled(&mut lane, 2).is_empty());
+    assert!(polled(&mut lane, SECOND).is_empty());
 
     let mut other = attached(9, 100);
     back.into_iter().for_each(|mut it| other.adopt(&mut it.message, MAX).unwrap());
     assert_eq!(account(&other), [0, 0, 0, 0, 2]);
-    polled(&mut other, 1);
-    other.on_credit(1, &credit(2, 9, 100)).unwrap();
+    polled(&mut other, FIRST);
+    other.on_credit(FIRST, &credit(2, 9, 100)).unwrap();
     assert_eq!((cell.outcome(), waits.outcome()), (Some(Outcome::Taken), Some(Outcome::Taken)));
     let mut sum = lane.ledger();
     sum += other.ledger();
@@ -140,9 +140,9 @@ fn what_did_not_arrive_is_not_unknown() {
     let mut lane = attached(9, 100);
     for body in [b"a", b"b"] {
         send(&mut lane, body);
-        polled(&mut lane, 1);
+        polled(&mut lane, FIRST);
     }
-    resume(&mut lane, 2, 1, credit(0, 1, 100)).unwrap();
+    resume(&mut lane, SECOND, 1, credit(0, 1, 100)).unwrap();
     assert_eq!(bodies(&lane.abort()), [b"b"]);
     assert_eq!(account(&lane), [2, 0, 1, 0, 0]);
 }
@@ -151,12 +151,12 @@ fn what_did_not_arrive_is_not_unknown() {
 fn what_a_cut_lost_leaves_a_stopped_lane_too() {
     let mut lane = attached(9, 900);
     send(&mut lane, b"lost");
-    polled(&mut lane, 1);
+    polled(&mut lane, FIRST);
     assert!(lane.stop().is_empty(), "it was handed");
     lane.detach();
-    resume(&mut lane, 2, 0, credit(0, 0, 0)).unwrap();
+    resume(&mut lane, SECOND, 0, credit(0, 0, 0)).unwrap();
     assert_eq!(lane.stop().len(), 1, "it never arrived");
-    assert!(matches!(polled(&mut lane, 2)[..], [LaneFrame::Fin]));
+    assert!(matches!(polled(&mut lane, SECOND)[..], [LaneFrame::Fin]));
     assert_eq!(lane.ledger().in_flight, 0);
 }
 
@@ -165,8 +165,8 @@ fn a_settled_message_says_nothing_about_the_redelivery_of_others_in_its_frame() 
     let mut lane = attached(9, 100);
     send(&mut lane, b"once");
     send_as(&mut lane, b"again", Flags::AT_LEAST_ONCE, None);
-    assert_eq!(polled(&mut lane, 1).len(), 1);
+    assert_eq!(polled(&mut lane, FIRST).len(), 1);
     assert_eq!(lane.redeliverable().collect::<Vec<_>>(), [false, true]);
-    lane.on_credit(1, &credit(1, 9, 100)).unwrap();
+    lane.on_credit(FIRST, &credit(1, 9, 100)).unwrap();
     assert_eq!(lane.redeliverable().collect::<Vec<_>>(), [true]);
 }

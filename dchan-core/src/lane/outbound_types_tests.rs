@@ -38,7 +38,7 @@ fn bytes(bytes: &[u8]) -> Said {
     Said::Bytes(bytes.to_vec())
 }
 
-fn told(lane: &mut Outbound, epoch: Epoch) -> Vec<Said> {
+fn told(lane: &mut Outbound, connection: ConnectionNumber) -> Vec<Said> {
     let told = |frame| match frame {
         LaneFrame::TypeSchema(schema) => Said::Type(schema.number),
         LaneFrame::UnknownType => Said::UnknownType,
@@ -48,7 +48,7 @@ fn told(lane: &mut Outbound, epoch: Epoch) -> Vec<Said> {
         LaneFrame::Chunk(_, chunk) => bytes(&chunk.body[..1]),
         other => panic!("{other:?}"),
     };
-    polled(lane, epoch).into_iter().map(told).collect()
+    polled(lane, connection).into_iter().map(told).collect()
 }
 
 #[test]
@@ -59,12 +59,12 @@ fn a_type_is_told_once_and_again_with_a_frame_that_was_lost() {
     send_typed::<u16>(&mut lane, b"c");
     send_typed::<u8>(&mut lane, b"d");
     let all = [Said::Type(1), bytes(b"ab"), Said::Type(2), bytes(b"c"), Said::Type(1), bytes(b"d")];
-    assert_eq!(told(&mut lane, 1), all);
+    assert_eq!(told(&mut lane, FIRST), all);
     // The first frame has arrived.
     lane.detach();
-    resume(&mut lane, 2, 1, credit(0, 100, 1 << 20)).unwrap();
+    resume(&mut lane, SECOND, 1, credit(0, 100, 1 << 20)).unwrap();
     send_typed::<u8>(&mut lane, b"e");
-    assert_eq!(told(&mut lane, 2), [&all[2..], &[bytes(b"e")]].concat());
+    assert_eq!(told(&mut lane, SECOND), [&all[2..], &[bytes(b"e")]].concat());
 }
 
 #[test]
@@ -78,7 +78,7 @@ fn a_large_message_has_its_type_ahead_of_its_first_part() {
     send_typed::<u16>(&mut lane, b"n");
     let expected =
         [Said::Type(1), bytes(b"a"), Said::Type(2), bytes(b"l"), bytes(b"m"), bytes(b"n")];
-    assert_eq!(told(&mut lane, 1), expected);
+    assert_eq!(told(&mut lane, FIRST), expected);
 }
 
 fn rerouted(body: &'static [u8], encoding: Encoding) -> Message {
@@ -92,7 +92,10 @@ fn an_announcement_goes_with_its_message_or_not_at_all() {
     lane.begin_type(TypeId::of::<u8>());
     lane.adopt(&mut rerouted(b"b", Encoding::Unknown), MAX).unwrap();
     send_typed::<u8>(&mut lane, b"c");
-    assert_eq!(told(&mut lane, 1), [Said::UnknownType, bytes(b"b"), Said::Type(1), bytes(b"c")]);
+    assert_eq!(
+        told(&mut lane, FIRST),
+        [Said::UnknownType, bytes(b"b"), Said::Type(1), bytes(b"c")]
+    );
 }
 
 #[test]
@@ -114,7 +117,7 @@ fn messages_of_an_unknown_type_are_not_of_the_type_of_others() {
         Said::Type(1),
         bytes(b"e"),
     ];
-    assert_eq!(told(&mut lane, 1), expected);
+    assert_eq!(told(&mut lane, FIRST), expected);
 }
 
 #[test]
@@ -125,7 +128,7 @@ fn a_type_is_told_again_behind_a_rerouted_message_that_was_too_large() {
     assert!(matches!(refused, Err(EncodeFault::TooLarge { .. })));
     send_typed::<u8>(&mut lane, b"b");
     let expected = [Said::Type(1), bytes(b"a"), Said::Type(1), bytes(b"b")];
-    assert_eq!(told(&mut lane, 1), expected);
+    assert_eq!(told(&mut lane, FIRST), expected);
 }
 
 #[test]
@@ -145,7 +148,7 @@ fn a_message_of_a_ninth_type_brings_its_schema() {
     let prefix = SentSchema::of(ninth).prefix();
     lane.adopt(&mut rerouted(b"9", Encoding::Typed(ninth)), MAX).unwrap();
     send_typed::<[u8; 2]>(&mut lane, b"2");
-    let told = told(&mut lane, 1);
+    let told = told(&mut lane, FIRST);
     assert_eq!(
         told[14..],
         [
@@ -179,12 +182,12 @@ fn send_value<T: Serialize + 'static>(lane: &mut Outbound, value: &T) {
 }
 
 /// The type that is announced before a frame, and how many bytes of its schema (`Err`), or how many messages a frame has.
-fn schemas(lane: &mut Outbound, epoch: Epoch) -> Vec<Result<u64, (u8, usize)>> {
+fn schemas(lane: &mut Outbound, connection: ConnectionNumber) -> Vec<Result<u64, (u8, usize)>> {
     let told = |frame: LaneFrame| match frame {
         LaneFrame::TypeSchema(schema) => Err((schema.number, schema.update.len())),
         frame => Ok(frame.messages()),
     };
-    polled(lane, epoch).into_iter().map(told).collect()
+    polled(lane, connection).into_iter().map(told).collect()
 }
 
 #[test]
@@ -196,20 +199,20 @@ fn what_is_new_of_a_schema_goes_ahead_of_the_frame_that_needs_it() {
     let schema = || SentSchema::of(TypeId::of::<Note>()).log_from(0).len();
     send_value(&mut lane, &Note(None));
     let first = schema();
-    assert_eq!(schemas(&mut lane, 1), [Err((1, first)), Ok(1)]);
+    assert_eq!(schemas(&mut lane, FIRST), [Err((1, first)), Ok(1)]);
     send_value(&mut lane, &Note(None));
     send_value(&mut lane, &Note(Some("x".into())));
     send_value(&mut lane, &Note(None));
     let rest = schema() - first;
     assert!(rest > 0);
     let all = [Err((1, rest)), Ok(3)];
-    assert_eq!(schemas(&mut lane, 1), all);
+    assert_eq!(schemas(&mut lane, FIRST), all);
     send_value(&mut lane, &Note(Some("y".into())));
-    assert_eq!(schemas(&mut lane, 1), [Ok(1)]);
+    assert_eq!(schemas(&mut lane, FIRST), [Ok(1)]);
     // The first frame has arrived, and the others are lost.
     lane.detach();
-    resume(&mut lane, 2, 1, credit(0, 100, 1 << 20)).unwrap();
-    assert_eq!(schemas(&mut lane, 2), [&all[..], &[Ok(1)]].concat());
+    resume(&mut lane, SECOND, 1, credit(0, 100, 1 << 20)).unwrap();
+    assert_eq!(schemas(&mut lane, SECOND), [&all[..], &[Ok(1)]].concat());
 }
 
 #[test]
@@ -220,5 +223,5 @@ fn a_schema_goes_ahead_of_the_first_part_of_a_large_message() {
     let mut lane = attached(100, 1 << 20);
     send_value(&mut lane, &Page(1, "x".repeat(2 * CHUNK)));
     let schema = SentSchema::of(TypeId::of::<Page>()).log_from(0).len();
-    assert_eq!(schemas(&mut lane, 1), [Err((1, schema)), Ok(0), Ok(0), Ok(1)]);
+    assert_eq!(schemas(&mut lane, FIRST), [Err((1, schema)), Ok(0), Ok(0), Ok(1)]);
 }

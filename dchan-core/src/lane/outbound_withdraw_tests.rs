@@ -10,8 +10,8 @@ fn request(lane: &mut Outbound, body: &[u8]) -> Arc<ReceiptCell> {
 }
 
 /// What the next connection gets: the bodies of records, and whether they are withdrawn.
-fn sent(lane: &mut Outbound, epoch: Epoch) -> Vec<(Vec<u8>, bool)> {
-    let records = polled(lane, epoch).into_iter().flat_map(|frame| match frame {
+fn sent(lane: &mut Outbound, connection: ConnectionNumber) -> Vec<(Vec<u8>, bool)> {
+    let records = polled(lane, connection).into_iter().flat_map(|frame| match frame {
         LaneFrame::Data(_, records) => records.collect(),
         _ => Vec::new(),
     });
@@ -24,7 +24,7 @@ fn sent(lane: &mut Outbound, epoch: Epoch) -> Vec<(Vec<u8>, bool)> {
 fn only_what_no_connection_has_had_is_withdrawn() {
     let mut lane = attached(9, 900);
     let handed = request(&mut lane, b"handed");
-    assert_eq!(sent(&mut lane, 1), [(b"handed".to_vec(), false)]);
+    assert_eq!(sent(&mut lane, FIRST), [(b"handed".to_vec(), false)]);
     let bodies: [&[u8]; 4] = [b"a", b"bb", b"", b"ccc"];
     let requests = bodies.map(|body| request(&mut lane, body));
     assert!(!lane.withdraw(&handed));
@@ -36,9 +36,9 @@ fn only_what_no_connection_has_had_is_withdrawn() {
         .zip([false, true, false, true])
         .map(|(body, is)| (body.to_vec(), is))
         .collect();
-    assert_eq!(sent(&mut lane, 1), expected);
+    assert_eq!(sent(&mut lane, FIRST), expected);
     assert!(!lane.withdraw(&requests[0]));
-    lane.on_credit(1, &credit(5, 9, 900)).unwrap();
+    lane.on_credit(FIRST, &credit(5, 9, 900)).unwrap();
     assert_eq!(account(&lane), [5, 5, 0, 0, 0]);
     let outcomes = requests.map(|request| request.outcome());
     let (taken, none) = (Some(Outcome::Taken), Some(Outcome::NoReceiver));
@@ -49,11 +49,11 @@ fn only_what_no_connection_has_had_is_withdrawn() {
 fn what_has_never_arrived_can_be_withdrawn_again() {
     let mut lane = attached(9, 900);
     let (first, second) = (request(&mut lane, b"first"), request(&mut lane, b"second"));
-    assert_eq!(sent(&mut lane, 1).len(), 2);
+    assert_eq!(sent(&mut lane, FIRST).len(), 2);
     assert!(!lane.withdraw(&second));
-    resume(&mut lane, 2, 0, credit(0, 9, 900)).unwrap();
+    resume(&mut lane, SECOND, 0, credit(0, 9, 900)).unwrap();
     assert!(lane.withdraw(&second));
-    assert_eq!(sent(&mut lane, 2), [(b"first".to_vec(), false), (b"second".to_vec(), true)]);
+    assert_eq!(sent(&mut lane, SECOND), [(b"first".to_vec(), false), (b"second".to_vec(), true)]);
     drop(first);
 }
 
@@ -63,7 +63,7 @@ fn a_large_request_is_withdrawn_as_long_as_no_part_of_it_is_sent() {
     let small = request(&mut lane, b"small");
     let large = request(&mut lane, &vec![7; 3 * CHUNK]);
     assert!(lane.withdraw(&large) && lane.withdraw(&small));
-    let frames = polled(&mut lane, 1);
+    let frames = polled(&mut lane, FIRST);
     let flags = frames.iter().filter_map(|frame| match frame {
         LaneFrame::Chunk(_, chunk) => Some(chunk.flags.is_withdrawn()),
         _ => None,
@@ -71,7 +71,7 @@ fn a_large_request_is_withdrawn_as_long_as_no_part_of_it_is_sent() {
     assert_eq!(flags.collect::<Vec<_>>(), [true; 3]);
     let large = request(&mut lane, &vec![7; 3 * CHUNK]);
     let mut batch = FrameBatch::new();
-    lane.poll(1, &mut batch, 1);
+    lane.poll(FIRST, &mut batch, 1);
     assert_eq!(batch.len(), 1);
     assert!(!lane.withdraw(&large), "a part of it is under way");
 }

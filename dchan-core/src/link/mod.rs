@@ -3,7 +3,7 @@
 //!
 //! A connection begins with the `handshake`, and `rank` decides between two connections to the same process. The tasks
 //! of a `session` then serve it. All that is sent passes through the `outbox`, in which `fair_queue` chooses the next
-//! lane and `flow` limits the bytes in flight. The *epoch* numbers the successive connections to one peer.
+//! lane and `flow` limits the bytes in flight.
 
 mod error;
 mod fair_queue;

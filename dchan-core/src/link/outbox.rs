@@ -34,7 +34,7 @@ pub(crate) use self::{
 use self::queues::Queues;
 use super::inline_task::Drive;
 use crate::{
-    Frame, FrameBatch, LaneId, Version, lane::Epoch, metrics::QueueMetrics, wire::Control,
+    Frame, FrameBatch, LaneId, Version, id::ConnectionNumber, metrics::QueueMetrics, wire::Control,
 };
 
 /// The maximum number of queued control messages and frames. Most of them are responses to the peer, so a peer that
@@ -62,8 +62,8 @@ const BULK_THRESHOLD_BYTES: u64 = 64 * 1024;
 /// A lane that has something to send.
 pub(crate) trait ReadyLane: Send + Sync {
     /// Adds frames until the batch holds `budget` bytes, including its earlier frames. Adds none if the lane is not
-    /// attached to the connection `epoch`.
-    fn poll(&self, epoch: Epoch, batch: &mut FrameBatch, budget: usize) -> Polled;
+    /// attached to `connection`.
+    fn poll(&self, connection: ConnectionNumber, batch: &mut FrameBatch, budget: usize) -> Polled;
 
     /// Called for a [blocked lane](Outbox::add_blocked_lane) when the connection has capacity for new messages.
     fn on_unblocked(self: Arc<Self>);
@@ -95,7 +95,7 @@ pub(crate) struct ConnectionLoad {
 /// The send queue of one connection. Any task can add to it, and the writer task drains it.
 pub(crate) struct Outbox {
     /// The number of the connection among those to this peer.
-    pub(crate) epoch: Epoch,
+    pub(crate) connection: ConnectionNumber,
     /// The start of the connection, from which flow control counts its times.
     began: Instant,
     queues: Mutex<Queues>,
@@ -117,15 +117,17 @@ pub(crate) struct Outbox {
 
 impl fmt::Debug for Outbox {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Outbox").field("epoch", &self.epoch).finish_non_exhaustive()
+        f.debug_struct("Outbox")
+            .field("connection", &self.connection)
+            .finish_non_exhaustive()
     }
 }
 
 impl Outbox {
     /// Creates an empty outbox, whose flow control window never exceeds `ceiling` bytes.
-    pub(crate) fn new(epoch: Epoch, ceiling: u64) -> Self {
+    pub(crate) fn new(connection: ConnectionNumber, ceiling: u64) -> Self {
         Self {
-            epoch,
+            connection,
             began: Instant::now(),
             queues: Mutex::new(Queues::new(ceiling)),
             lane_deferred: Notify::new(),

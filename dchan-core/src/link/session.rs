@@ -1,7 +1,7 @@
 //! The tasks of a connection: a reader, a writer, and a monitor that sends heartbeats and detects a failed peer.
 //!
 //! The reader hands frames to the *endpoint*, which is the peer. The writer takes its batches from the *outbox*, the
-//! connection's send queue. The *epoch* is the number of the connection among those to this peer.
+//! connection's send queue.
 //!
 //! Two kinds of flow control meet here. `Received` acknowledges the bytes of the whole connection, and moves the peer's
 //! send window. *Credit* belongs to one lane, and says how much its receiver allows it to send.
@@ -26,7 +26,7 @@ use super::{
 use crate::{
     Breach, ErrorKind, Frame, FrameBatch, LaneId, Received, Timers, TransportError,
     config::Times,
-    lane::Epoch,
+    id::ConnectionNumber,
     metrics::PeerCounters,
     transport::{FrameSink, FrameStream},
     wire::{Control, Heartbeat},
@@ -88,7 +88,7 @@ impl DisconnectReason {
 /// The callbacks through which a session delivers incoming frames and gets its periodic messages.
 pub(crate) trait Endpoint: Send + Sync + 'static {
     /// Handles a frame from the peer. Returns the number of messages that end in it.
-    fn on_frame(&self, epoch: Epoch, frame: Frame) -> Result<u64, ProtocolError>;
+    fn on_frame(&self, connection: ConnectionNumber, frame: Frame) -> Result<u64, ProtocolError>;
 
     /// Does the periodic work for the peer, such as sending pending acknowledgements. Called after each heartbeat
     /// period. While `health` says that the peer is silent, lanes to it offer senders no credit.
@@ -97,7 +97,11 @@ pub(crate) trait Endpoint: Send + Sync + 'static {
     ///
     /// The peer was asked to return credit or to end a lane, and has not done so in time. Silence is no such error: it
     /// ends the connection without this call.
-    fn on_peer_health(&self, epoch: Epoch, health: PeerHealth) -> Result<(), ProtocolError>;
+    fn on_peer_health(
+        &self,
+        connection: ConnectionNumber,
+        health: PeerHealth,
+    ) -> Result<(), ProtocolError>;
 
     /// Creates the next heartbeat.
     fn heartbeat(&self) -> Heartbeat;
@@ -110,7 +114,12 @@ pub(crate) trait Endpoint: Send + Sync + 'static {
 
     /// Appends the credit and job outcomes of these incoming lanes to `controls`. The caller must send them, because
     /// they count as reported from now on. Lanes that are not attached to this connection are skipped.
-    fn credit(&self, epoch: Epoch, lanes: &[LaneId], controls: &mut VecDeque<Control>);
+    fn credit(
+        &self,
+        connection: ConnectionNumber,
+        lanes: &[LaneId],
+        controls: &mut VecDeque<Control>,
+    );
 }
 
 /// The factor by which the heartbeat period of an idle connection is longer. A cluster may have hundreds of nodes that
@@ -120,7 +129,7 @@ const IDLE_HEARTBEAT_FACTOR: u32 = 8;
 /// The state of an established connection that its tasks share.
 #[derive(Clone)]
 pub(crate) struct Session {
-    pub(crate) epoch: Epoch,
+    pub(crate) connection: ConnectionNumber,
     pub(crate) outbox: Arc<Outbox>,
     pub(crate) endpoint: Arc<dyn Endpoint>,
     pub(crate) times: Times,
@@ -179,7 +188,7 @@ impl Session {
                 if frame.lane.is_data() || frame.lane == LaneId::STREAMS {
                     arrived += frame.payload.len() as u64;
                 }
-                match self.endpoint.on_frame(self.epoch, frame) {
+                match self.endpoint.on_frame(self.connection, frame) {
                     Ok(count) => messages += count,
                     Err(error) => return error.into(),
                 }
@@ -247,7 +256,7 @@ impl Session {
             if !may_send {
                 continue;
             }
-            if let Err(error) = self.endpoint.on_peer_health(self.epoch, health) {
+            if let Err(error) = self.endpoint.on_peer_health(self.connection, health) {
                 return error.into();
             }
             self.send_heartbeat();
@@ -375,8 +384,11 @@ impl Session {
         // one (protocol rule 13).
         control_queue.credit_due.sort_unstable();
         control_queue.credit_due.dedup();
-        self.endpoint
-            .credit(self.epoch, &control_queue.credit_due, &mut control_queue.controls);
+        self.endpoint.credit(
+            self.connection,
+            &control_queue.credit_due,
+            &mut control_queue.controls,
+        );
 
         // Control frames that are still in the batch stay ahead of the new ones, as the control lane is ordered.
         let mut frames = Vec::new();

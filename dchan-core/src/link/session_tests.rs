@@ -49,11 +49,11 @@ impl FrameSink for Blocked {
 struct Nothing;
 
 impl Endpoint for Nothing {
-    fn on_frame(&self, _: Epoch, _: Frame) -> Result<u64, ProtocolError> {
+    fn on_frame(&self, _: ConnectionNumber, _: Frame) -> Result<u64, ProtocolError> {
         Ok(0)
     }
 
-    fn on_peer_health(&self, _: Epoch, _: PeerHealth) -> Result<(), ProtocolError> {
+    fn on_peer_health(&self, _: ConnectionNumber, _: PeerHealth) -> Result<(), ProtocolError> {
         Ok(())
     }
 
@@ -69,13 +69,13 @@ impl Endpoint for Nothing {
         unreachable!("it is not idle")
     }
 
-    fn credit(&self, _: Epoch, _: &[LaneId], _: &mut VecDeque<Control>) {}
+    fn credit(&self, _: ConnectionNumber, _: &[LaneId], _: &mut VecDeque<Control>) {}
 }
 
 fn session() -> Session {
     Session {
-        epoch: 1,
-        outbox: Arc::new(Outbox::new(1, 1 << 20)),
+        connection: ConnectionNumber(1),
+        outbox: Arc::new(Outbox::new(ConnectionNumber(1), 1 << 20)),
         endpoint: Arc::new(Nothing),
         times: Times::default(),
         timers: Timers::default(),

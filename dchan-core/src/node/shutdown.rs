@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::{info, warn};
 
 use super::{Inner, Node, QueueHost};
-use crate::{CallContext, Ledger, MembershipError, timers::in_runtime};
+use crate::{CallContext, Ledger, MembershipError, id::ConnectionNumber, timers::in_runtime};
 
 /// The default timeout of a graceful shutdown.
 const DEFAULT_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -443,14 +443,14 @@ impl Inner {
         // Tell all peers before waiting for any, so that their connections close concurrently.
         let mut closing = Vec::new();
         for peer in peers {
-            let epoch = peer.finish();
-            closing.push((epoch, peer.watch_up()));
+            let connection = peer.finish();
+            closing.push((connection, peer.watch_up()));
         }
 
-        // An epoch numbers a connection, and is 0 without one. If the peer connects again meanwhile, the new connection
-        // has another epoch, and is not waited for.
-        for (epoch, mut current_epoch) in closing {
-            let closed = current_epoch.wait_for(|current| epoch == 0 || *current != epoch);
+        // If the peer connects again meanwhile, the new connection has another number, and is not waited for.
+        for (connection, mut up) in closing {
+            let closed = up
+                .wait_for(|current| connection == ConnectionNumber::NONE || *current != connection);
             let _late = timeout_at(deadline, closed).await;
         }
     }

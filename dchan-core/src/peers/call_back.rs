@@ -3,8 +3,7 @@
 //! Such a peer may still be able to dial this node. A third node that can reach both forwards a request to do so.
 //! If that fails too, the third node [relays](super::relay) the connection.
 //!
-//! A *founder* is a node with a vote in the cluster's membership. `up` is the number of the current connection to the
-//! peer, or 0 without one.
+//! A *founder* is a node with a vote in the cluster's membership.
 
 use std::{
     sync::{Arc, atomic::Ordering::Relaxed},
@@ -20,7 +19,7 @@ use tokio::{
 use tracing::warn;
 
 use super::{Peer, relay::Circuits, tree::Streams};
-use crate::{Addr, Ask, Connection, NodeId, backoff::Backoff};
+use crate::{Addr, Ask, Connection, NodeId, backoff::Backoff, id::ConnectionNumber};
 
 /// The prefix that distinguishes these requests from those of the membership.
 const REQUEST_PREFIX: &[u8] = b"\xff\xffdchan call back";
@@ -125,7 +124,10 @@ impl Peer {
             // Messages wait meanwhile, so the peer gets little time. If a firewall drops its packets without an answer,
             // its dial would take much longer to fail.
             let mut up = self.watch_up();
-            if timeout(DIRECT_DIAL_TIMEOUT, up.wait_for(|up| *up != 0)).await.is_ok() {
+            if timeout(DIRECT_DIAL_TIMEOUT, up.wait_for(|up| *up != ConnectionNumber::NONE))
+                .await
+                .is_ok()
+            {
                 return self.log_call_back_result(&through).await;
             }
 
@@ -189,8 +191,11 @@ impl Peer {
     /// the peer again, and [logs](Self::warn_undialable) if that still fails.
     async fn log_call_back_result(&self, through: &Peer) {
         let mut up = self.watch_up();
-        let connected =
-            timeout(self.shared.config.times.handshake, up.wait_for(|up| *up != 0)).await;
+        let connected = timeout(
+            self.shared.config.times.handshake,
+            up.wait_for(|up| *up != ConnectionNumber::NONE),
+        )
+        .await;
         if connected.is_ok() {
             // The dial follows at a later heartbeat, when `probe_if_needed` sees this mark.
             self.state.lock().detector.mark_port_doubtful();

@@ -3,8 +3,6 @@
 //! - Each dial has an *attempt* number, above all that the two nodes are known to have used. Of two connections between
 //!   the same processes, the one with the higher number stays: it has the higher *rank*.
 //! - A *probe* is a dial that only finds out whether the peer's process still listens.
-//! - `up` is the *epoch* of the current connection, which is its number, or 0 without one. To wait for `*up != 0` is to
-//!   wait for a connection.
 
 use std::sync::Arc;
 
@@ -16,7 +14,7 @@ use crate::{
     Addr, Breach, Connection, ErrorKind, NodeId,
     backoff::Backoff,
     base::DNS_LOOKUP,
-    lane::Epoch,
+    id::ConnectionNumber,
     link::{HandshakeError, Rank, exchange_hello},
     log::ErrorChain,
     transport::RESOLVER,
@@ -196,7 +194,7 @@ impl Peer {
             initial_pause = Some(backoff.next_wait());
         }
         if let Some(pause) = initial_pause {
-            let _up = timeout(pause, up.wait_for(|up| *up != 0)).await;
+            let _up = timeout(pause, up.wait_for(|up| *up != ConnectionNumber::NONE)).await;
         }
 
         while !self.is_up() && self.is_wanted() {
@@ -205,7 +203,7 @@ impl Peer {
                 let pause = backoff.next_wait();
                 tokio::select! {
                     biased;
-                    _ = timeout(pause, up.wait_for(|up| *up != 0)) => {}
+                    _ = timeout(pause, up.wait_for(|up| *up != ConnectionNumber::NONE)) => {}
                     () = self.listed.notified() => {}
                 }
                 continue;
@@ -231,7 +229,7 @@ impl Peer {
             let pause = self.pause_before_dial(backoff.next_wait());
             tokio::select! {
                 biased;
-                _ = timeout(pause, up.wait_for(|up| *up != 0)) => {}
+                _ = timeout(pause, up.wait_for(|up| *up != ConnectionNumber::NONE)) => {}
                 () = self.addr_changed(&addr) => {}
             }
         }
@@ -298,14 +296,14 @@ impl Peer {
         Ok(())
     }
 
-    /// Dials a peer whose connection `epoch` still exists, to find out whether its process listens on its port. A peer
-    /// that is alive refuses the probe in favour of the existing connection.
-    pub(super) async fn probe_once(self: &Arc<Self>, addr: &Addr, epoch: Epoch) {
+    /// Dials a peer while `connection` still exists, to find out whether its process listens on its port. A peer that
+    /// is alive refuses the probe in favour of the existing connection.
+    pub(super) async fn probe_once(self: &Arc<Self>, addr: &Addr, connection: ConnectionNumber) {
         let mut up = self.watch_up();
         let probed = tokio::select! {
             biased;
             // The connection has ended meanwhile. The result must not affect the next one.
-            _ = up.wait_for(|up| *up != epoch) => return,
+            _ = up.wait_for(|up| *up != connection) => return,
             probed = dial_and_handshake(&self.shared, addr, PROBE_ATTEMPT, Some(self.id)) => probed,
         };
 
@@ -313,7 +311,7 @@ impl Peer {
             // A refusal by the peer shows the failure detector that the process runs, a closed port that it may not.
             Err(failed) => self.on_dialled(Some(&failed)),
             // The peer has accepted the probe, so it does not know the existing connection.
-            Ok(_) => self.disconnect(epoch),
+            Ok(_) => self.disconnect(connection),
         }
     }
 }

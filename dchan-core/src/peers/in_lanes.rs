@@ -3,9 +3,8 @@
 //! A *tombstone* is what remains of a closed lane: the `Closed` message, which is sent again in each connection until
 //! the peer confirms it (protocol rule 20).
 //!
-//! An *epoch* is the number of a connection to the peer, counted from 1 across all of its processes. An *account* is
-//! the key under which an inbox keeps a lane. *Skipped* messages are those that the receiver could not decode, which
-//! `Closed` lists. A *request* asks the sending node to return credit or to close the lane.
+//! An *account* is the key under which an inbox keeps a lane. *Skipped* messages are those that the receiver could not
+//! decode, which `Closed` lists. A *request* asks the sending node to return credit or to close the lane.
 
 use std::{
     collections::{BTreeMap, HashMap, VecDeque},
@@ -18,8 +17,9 @@ use tokio::time::Instant;
 use super::peer::LateOutcomes;
 use crate::{
     Breach, LaneId, ReceiverId,
+    id::ConnectionNumber,
     inbox::Inbox,
-    lane::{AccountId, Epoch},
+    lane::AccountId,
     link::ProtocolError,
     wire::{Closed, LaneFrame},
 };
@@ -37,12 +37,11 @@ const MAX_REMOVED_LANES: usize = 256;
 /// The lanes on which a peer sends to this node, and tombstones of closed lanes until the peer acknowledges them.
 ///
 /// Every process numbers its lanes from the same start. A late frame or control message from an earlier process must
-/// not affect the current process's lane with the same number, so each one is fenced by the epoch of its connection.
+/// not affect the current process's lane with the same number, so each one is fenced by the number of its connection.
 #[derive(Default)]
 pub(super) struct InLanes {
-    /// The last connection to an earlier process of the peer. What belongs to it or to older ones is ignored. 0 if no
-    /// process has ended.
-    retired_epoch: Epoch,
+    /// The last connection to an earlier process of the peer. What belongs to it or to older ones is ignored.
+    last_retired: ConnectionNumber,
     entries: BTreeMap<LaneId, InEntry>,
     /// The number of open lanes to each receiver.
     open_by_receiver: HashMap<ReceiverId, usize>,
@@ -66,7 +65,7 @@ pub(super) struct InLanes {
 /// A request that the sending node of a lane has not answered.
 #[derive(Clone, Copy, Debug)]
 struct Asked {
-    epoch: Epoch,
+    connection: ConnectionNumber,
     /// When it was sent, or when the last part of a large message arrived that the sending node may still complete.
     since: Instant,
     request: PendingRequest,
@@ -110,16 +109,20 @@ impl InLanes {
         self.entries.len() - self.open_count
     }
 
-    /// The entry of a lane that the peer names in the connection `epoch`. `None` if the lane was never opened, or was
-    /// removed, for example as its end was confirmed, or if the process that opened it is gone: the next one may use
-    /// the same number.
-    pub(super) fn get(&self, epoch: Epoch, id: LaneId) -> Option<&InEntry> {
-        self.entries.get(&id).filter(|_| self.is_current(epoch))
+    /// The entry of a lane that the peer names in `connection`. `None` if the lane was never opened, or was removed,
+    /// for example as its end was confirmed, or if the process that opened it is gone: the next one may use the same
+    /// number.
+    pub(super) fn get(&self, connection: ConnectionNumber, id: LaneId) -> Option<&InEntry> {
+        self.entries.get(&id).filter(|_| self.is_current(connection))
     }
 
-    /// The inbox and the account of a lane that the peer names in the connection `epoch`, if that lane is open.
-    pub(super) fn open_lane(&self, epoch: Epoch, id: LaneId) -> Option<(Arc<Inbox>, AccountId)> {
-        match self.get(epoch, id)? {
+    /// The inbox and the account of a lane that the peer names in `connection`, if that lane is open.
+    pub(super) fn open_lane(
+        &self,
+        connection: ConnectionNumber,
+        id: LaneId,
+    ) -> Option<(Arc<Inbox>, AccountId)> {
+        match self.get(connection, id)? {
             InEntry::Open(inbox, account) => Some((inbox.clone(), *account)),
             InEntry::Tombstone(_) => None,
         }
@@ -141,9 +144,9 @@ impl InLanes {
         Err(ProtocolError::new(Breach::TooManyLanes, what))
     }
 
-    /// Whether the connection `epoch` belongs to the current process of the peer.
-    pub(super) fn is_current(&self, epoch: Epoch) -> bool {
-        epoch > self.retired_epoch
+    /// Whether `connection` belongs to the current process of the peer.
+    pub(super) fn is_current(&self, connection: ConnectionNumber) -> bool {
+        connection > self.last_retired
     }
 
     /// Adds an open lane. If the process that opened it is gone, adds nothing and returns false: the caller must end
@@ -151,12 +154,12 @@ impl InLanes {
     #[must_use]
     pub(super) fn begin(
         &mut self,
-        epoch: Epoch,
+        connection: ConnectionNumber,
         id: LaneId,
         inbox: Arc<Inbox>,
         account: AccountId,
     ) -> bool {
-        if !self.is_current(epoch) {
+        if !self.is_current(connection) {
             return false;
         }
 
@@ -170,8 +173,8 @@ impl InLanes {
     /// list of skipped messages would exceed the memory limit, the lane is removed instead; if the `Closed` message is
     /// then lost, the peer finds the lane unknown.
     #[must_use]
-    pub(super) fn end(&mut self, epoch: Epoch, closed: Closed) -> bool {
-        if !self.is_current(epoch) {
+    pub(super) fn end(&mut self, connection: ConnectionNumber, closed: Closed) -> bool {
+        if !self.is_current(connection) {
             return false;
         }
 
@@ -185,8 +188,8 @@ impl InLanes {
     }
 
     /// Removes a lane without keeping how it ended. Does nothing if the process that opened it is gone.
-    pub(super) fn forget(&mut self, epoch: Epoch, id: LaneId) {
-        if self.is_current(epoch) {
+    pub(super) fn forget(&mut self, connection: ConnectionNumber, id: LaneId) {
+        if self.is_current(connection) {
             self.put(id, None);
         }
     }
@@ -197,8 +200,10 @@ impl InLanes {
     }
 
     /// Removes a closed lane whose end the sending node has confirmed.
-    pub(super) fn confirm(&mut self, epoch: Epoch, id: LaneId) {
-        if self.is_current(epoch) && matches!(self.entries.get(&id), Some(InEntry::Tombstone(_))) {
+    pub(super) fn confirm(&mut self, connection: ConnectionNumber, id: LaneId) {
+        if self.is_current(connection)
+            && matches!(self.entries.get(&id), Some(InEntry::Tombstone(_)))
+        {
             self.put(id, None);
         }
     }
@@ -206,26 +211,37 @@ impl InLanes {
     /// Records a request to the sending node of a lane, which has a limited time to answer it. Does nothing if the lane
     /// is unknown. An unanswered request is replaced only by a later kind of [`PendingRequest`], or in a newer
     /// connection.
-    pub(super) fn add_request(&mut self, epoch: Epoch, id: LaneId, request: PendingRequest) {
+    pub(super) fn add_request(
+        &mut self,
+        connection: ConnectionNumber,
+        id: LaneId,
+        request: PendingRequest,
+    ) {
         if !self.entries.contains_key(&id) {
             return;
         }
 
-        let new = Asked { epoch, since: Instant::now(), request };
+        let new = Asked { connection, since: Instant::now(), request };
         let asked = self.asked.entry(id).or_insert(new);
-        if (asked.epoch, asked.request) < (epoch, request) {
+        if (asked.connection, asked.request) < (connection, request) {
             *asked = new;
         }
     }
 
     /// Marks this node's request to return credit or to close the lane as answered, if `frame` answers it. A part of a
     /// large message gives the sending node more time to close the lane.
-    pub(super) fn on_sender_frame(&mut self, epoch: Epoch, id: LaneId, frame: &LaneFrame) {
+    pub(super) fn on_sender_frame(
+        &mut self,
+        connection: ConnectionNumber,
+        id: LaneId,
+        frame: &LaneFrame,
+    ) {
         if let LaneFrame::Fin = frame {
-            return self.add_request(epoch, id, PendingRequest::Nothing);
+            return self.add_request(connection, id, PendingRequest::Nothing);
         }
 
-        let Some(asked) = self.asked.get_mut(&id).filter(|asked| asked.epoch == epoch) else {
+        let Some(asked) = self.asked.get_mut(&id).filter(|asked| asked.connection == connection)
+        else {
             return;
         };
         match (frame, asked.request) {
@@ -259,10 +275,14 @@ impl InLanes {
         }
     }
 
-    /// Checks that each request in the connection `epoch` was answered within `limit`.
-    pub(super) fn check_answers(&self, epoch: Epoch, limit: Duration) -> Result<(), ProtocolError> {
+    /// Checks that each request in `connection` was answered within `limit`.
+    pub(super) fn check_answers(
+        &self,
+        connection: ConnectionNumber,
+        limit: Duration,
+    ) -> Result<(), ProtocolError> {
         for (id, asked) in &self.asked {
-            if asked.epoch != epoch || asked.since.elapsed() <= limit {
+            if asked.connection != connection || asked.since.elapsed() <= limit {
                 continue;
             }
 
@@ -279,7 +299,7 @@ impl InLanes {
 
     /// Removes all lanes of a process that is gone, and returns the open ones, which the caller must end. No lane can
     /// be added from now on in that process's last connection, `last`, or in older ones.
-    pub(super) fn retire_epoch(&mut self, last: Epoch) -> Vec<(Arc<Inbox>, AccountId)> {
+    pub(super) fn retire_up_to(&mut self, last: ConnectionNumber) -> Vec<(Arc<Inbox>, AccountId)> {
         let open = self.open_lanes();
 
         // The lanes count as removed, because their frames may still arrive: `Bye` can overtake the frames of any lane,
@@ -287,7 +307,7 @@ impl InLanes {
         let newest_first = self.entries.keys().rev().chain(&self.removed);
         let removed = newest_first.copied().take(MAX_REMOVED_LANES).collect();
 
-        *self = Self { retired_epoch: last, removed, ..Self::default() };
+        *self = Self { last_retired: last, removed, ..Self::default() };
         open
     }
 
@@ -347,6 +367,9 @@ mod tests {
     use super::*;
     use crate::wire::{Skipped, Want};
 
+    const FIRST: ConnectionNumber = ConnectionNumber(1);
+    const SECOND: ConnectionNumber = ConnectionNumber(2);
+
     #[test]
     fn lists_of_lanes_that_nobody_confirms_have_a_bound() {
         let skipped: Skipped = (0..1 << 16).map(|n| 2 * n).collect();
@@ -354,27 +377,27 @@ mod tests {
         let (mut lanes, settled) = (InLanes::default(), 1 << 17);
         let end = |lanes: &mut InLanes, id| {
             let closed = Closed { lane: LaneId(id), settled, skipped: skipped.clone() };
-            assert!(lanes.end(1, closed), "its sender hears of it in any case");
+            assert!(lanes.end(FIRST, closed), "its sender hears of it in any case");
             lanes.tombstone_count()
         };
         for id in 0..70 {
             assert_eq!(end(&mut lanes, id), 64.min(id as usize + 1));
         }
-        lanes.confirm(1, LaneId(3));
-        lanes.confirm(1, LaneId(69));
+        lanes.confirm(FIRST, LaneId(3));
+        lanes.confirm(FIRST, LaneId(69));
         assert_eq!(end(&mut lanes, 70), 64);
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_node_that_was_frozen_does_not_blame_its_peer() {
         let (mut lanes, id, limit) = (InLanes::default(), LaneId(17), Duration::from_secs(4));
-        assert!(lanes.end(1, Closed { lane: id, settled: 0, skipped: Skipped::default() }));
+        assert!(lanes.end(FIRST, Closed { lane: id, settled: 0, skipped: Skipped::default() }));
         lanes.on_heartbeat(limit / 2);
-        lanes.add_request(1, id, PendingRequest::Credit);
+        lanes.add_request(FIRST, id, PendingRequest::Credit);
         let mut is_in_time_after = async |time| {
             tokio::time::advance(time).await;
             lanes.on_heartbeat(limit / 2);
-            lanes.check_answers(1, limit).is_ok()
+            lanes.check_answers(FIRST, limit).is_ok()
         };
         assert!(is_in_time_after(2 * limit).await, "after a freeze");
         for is_expected in [true, true, false] {
@@ -386,17 +409,17 @@ mod tests {
     async fn who_is_asked_answers_in_that_connection_or_not_at_all() {
         let (mut lanes, id, limit) = (InLanes::default(), LaneId(17), Duration::from_secs(1));
         let closed = Closed { lane: id, settled: 0, skipped: Skipped::default() };
-        assert!(lanes.end(1, closed));
-        lanes.add_request(1, id, PendingRequest::Credit);
+        assert!(lanes.end(FIRST, closed));
+        lanes.add_request(FIRST, id, PendingRequest::Credit);
         tokio::time::advance(2 * limit).await;
-        lanes.check_answers(1, limit).unwrap_err();
-        lanes.check_answers(2, limit).unwrap();
+        lanes.check_answers(FIRST, limit).unwrap_err();
+        lanes.check_answers(SECOND, limit).unwrap();
         // The request in the second connection has its own time.
-        lanes.add_request(2, id, PendingRequest::Credit);
-        lanes.check_answers(2, limit).unwrap();
+        lanes.add_request(SECOND, id, PendingRequest::Credit);
+        lanes.check_answers(SECOND, limit).unwrap();
         tokio::time::advance(2 * limit).await;
-        lanes.add_request(2, id, PendingRequest::Credit);
-        lanes.check_answers(2, limit).unwrap_err();
+        lanes.add_request(SECOND, id, PendingRequest::Credit);
+        lanes.check_answers(SECOND, limit).unwrap_err();
         let want = LaneFrame::Want(Want {
             returned_messages: 0,
             returned_bytes: 0,
@@ -404,19 +427,19 @@ mod tests {
             need_bytes: 0,
             flush_below: 0,
         });
-        lanes.on_sender_frame(2, id, &want);
-        lanes.check_answers(2, limit).unwrap();
+        lanes.on_sender_frame(SECOND, id, &want);
+        lanes.check_answers(SECOND, limit).unwrap();
         // A lane that must close may still request credit.
-        lanes.add_request(2, id, PendingRequest::Credit);
-        lanes.add_request(2, id, PendingRequest::End);
-        lanes.on_sender_frame(2, id, &want);
+        lanes.add_request(SECOND, id, PendingRequest::Credit);
+        lanes.add_request(SECOND, id, PendingRequest::End);
+        lanes.on_sender_frame(SECOND, id, &want);
         tokio::time::advance(2 * limit).await;
-        lanes.check_answers(2, limit).unwrap_err();
-        lanes.on_sender_frame(2, id, &LaneFrame::Fin);
-        lanes.check_answers(2, limit).unwrap();
+        lanes.check_answers(SECOND, limit).unwrap_err();
+        lanes.on_sender_frame(SECOND, id, &LaneFrame::Fin);
+        lanes.check_answers(SECOND, limit).unwrap();
         // A request that crossed the end of the lane.
-        lanes.add_request(2, id, PendingRequest::End);
+        lanes.add_request(SECOND, id, PendingRequest::End);
         tokio::time::advance(2 * limit).await;
-        lanes.check_answers(2, limit).unwrap();
+        lanes.check_answers(SECOND, limit).unwrap();
     }
 }

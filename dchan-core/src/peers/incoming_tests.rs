@@ -12,6 +12,8 @@ use crate::{
 };
 
 const LANE: LaneId = LaneId(17);
+const FIRST: ConnectionNumber = ConnectionNumber(1);
+const SECOND: ConnectionNumber = ConnectionNumber(2);
 
 /// A connected peer that does not exist.
 fn linked(node: &Node) -> Arc<Peer> {
@@ -52,9 +54,9 @@ async fn a_receiver_comes_to_its_end_though_a_sender_broke_its_credit() {
     let node = start(&network, &list, "a:1").await;
     let mut receiver = node.receiver::<u8>("n").capacity(2).await.unwrap();
     let peer = linked(&node);
-    peer.open_incoming(1, LANE, &attach_to(&receiver));
-    peer.on_lane_frame(1, LANE, frame(0, 0, &[1])).unwrap();
-    let error = peer.on_lane_frame(1, LANE, frame(1, 1, &[2, 3])).unwrap_err();
+    peer.open_incoming(FIRST, LANE, &attach_to(&receiver));
+    peer.on_lane_frame(FIRST, LANE, frame(0, 0, &[1])).unwrap();
+    let error = peer.on_lane_frame(FIRST, LANE, frame(1, 1, &[2, 3])).unwrap_err();
     assert_eq!(error.kind, Breach::Credit);
     receiver.close();
     let all = async { [receiver.recv().await.unwrap(), receiver.recv().await.unwrap()] };
@@ -76,12 +78,12 @@ async fn a_request_for_credit_that_the_goodbye_has_overtaken_is_no_violation() {
         flush_below: 0,
     };
     let want = LaneFrame::Want(want).encode_plain().unwrap();
-    let error = peer.on_lane_frame(1, LANE, want.clone()).unwrap_err();
+    let error = peer.on_lane_frame(FIRST, LANE, want.clone()).unwrap_err();
     assert_eq!(error.kind, Breach::UnknownLane);
-    peer.open_incoming(1, LANE, &attach_to(&receiver));
+    peer.open_incoming(FIRST, LANE, &attach_to(&receiver));
     let goodbye = Control::Bye.encode(Vec::new()).into();
-    peer.on_frame(1, Frame::new(LaneId::CONTROL, goodbye)).unwrap();
-    peer.on_lane_frame(1, LANE, want).unwrap();
+    peer.on_frame(FIRST, Frame::new(LaneId::CONTROL, goodbye)).unwrap();
+    peer.on_lane_frame(FIRST, LANE, want).unwrap();
 }
 
 #[tokio::test(start_paused = true)]
@@ -90,14 +92,14 @@ async fn messages_that_the_goodbye_has_overtaken_are_no_violation() {
     let node = start(&network, &list, "a:1").await;
     let mut receiver = node.receiver::<u8>("n").await.unwrap();
     let (peer, open) = (linked(&node), LaneId(19));
-    peer.open_incoming(1, open, &attach_to(&receiver));
-    peer.closed(1, Closed { lane: LANE, settled: 0, skipped: Skipped::default() });
+    peer.open_incoming(FIRST, open, &attach_to(&receiver));
+    peer.closed(FIRST, Closed { lane: LANE, settled: 0, skipped: Skipped::default() });
     let goodbye = Control::Bye.encode(Vec::new()).into();
-    peer.on_frame(1, Frame::new(LaneId::CONTROL, goodbye)).unwrap();
-    peer.on_lane_frame(1, LANE, frame(0, 0, &[1])).unwrap();
-    peer.on_lane_frame(1, open, frame(0, 0, &[1])).unwrap();
+    peer.on_frame(FIRST, Frame::new(LaneId::CONTROL, goodbye)).unwrap();
+    peer.on_lane_frame(FIRST, LANE, frame(0, 0, &[1])).unwrap();
+    peer.on_lane_frame(FIRST, open, frame(0, 0, &[1])).unwrap();
     assert_eq!(receiver.try_recv(), Err(crate::TryRecvError::Empty));
-    let error = peer.on_lane_frame(1, LaneId(18), frame(0, 0, &[1])).unwrap_err();
+    let error = peer.on_lane_frame(FIRST, LaneId(18), frame(0, 0, &[1])).unwrap_err();
     assert_eq!(error.kind, Breach::UnknownLane, "this lane was never opened");
 }
 
@@ -110,40 +112,40 @@ async fn what_still_comes_of_a_process_that_is_gone_is_nothing_to_the_next() {
         (node.receiver::<u8>("old").await.unwrap(), node.receiver("new").await.unwrap());
     let (attach_old, attach_new) = (attach_to(&old), attach_to::<u8>(&new));
     let peer = linked(&node);
-    peer.open_incoming(1, LANE, &attach_old);
-    peer.on_lane_frame(1, LANE, frame(0, 0, &[1])).unwrap();
+    peer.open_incoming(FIRST, LANE, &attach_old);
+    peer.on_lane_frame(FIRST, LANE, frame(0, 0, &[1])).unwrap();
     assert_eq!(open_and_closed(&peer), (1, 0));
     let mut hello = node.inner().shared.hello(1);
     (hello.boot, hello.incarnation) = (Boot(77), Incarnation(hello.incarnation.0 + 1));
     peer.establish(&hello, Rank { attempt: 1, dialler: NodeId(9) }).unwrap();
     let outbox = peer.outbox().unwrap();
-    assert_eq!(outbox.epoch, 2);
+    assert_eq!(outbox.connection, SECOND);
     // The old connection's reader still runs, and so does a task that reports on its lanes.
     let (settled, skipped) = (0, Skipped::default());
     let closed = || Closed { lane: LANE, settled, skipped: skipped.clone() };
-    peer.open_incoming(1, LANE, &attach_old);
-    peer.closed(1, closed());
+    peer.open_incoming(FIRST, LANE, &attach_old);
+    peer.closed(FIRST, closed());
     assert_eq!(open_and_closed(&peer), (0, 0));
-    let goodbye = |epoch| {
+    let goodbye = |connection| {
         let payload = Control::Bye.encode(Vec::new()).into();
-        peer.on_frame(epoch, Frame::new(LaneId::CONTROL, payload)).unwrap();
+        peer.on_frame(connection, Frame::new(LaneId::CONTROL, payload)).unwrap();
     };
-    peer.on_lane_frame(2, LANE, LaneFrame::Attach(attach_new).encode_plain().unwrap())
+    peer.on_lane_frame(SECOND, LANE, LaneFrame::Attach(attach_new).encode_plain().unwrap())
         .unwrap();
     assert_eq!(old.recv().await.unwrap(), Some(1));
-    goodbye(1);
-    peer.closed(1, closed());
-    peer.stop(1, LANE);
-    peer.on_lane_frame(1, LANE, LaneFrame::ClosedAck.encode_plain().unwrap())
+    goodbye(FIRST);
+    peer.closed(FIRST, closed());
+    peer.stop(FIRST, LANE);
+    peer.on_lane_frame(FIRST, LANE, LaneFrame::ClosedAck.encode_plain().unwrap())
         .unwrap();
     let given_up = Attach { settled: Attach::GIVEN_UP, ..attach_old };
-    peer.on_lane_frame(1, LANE, LaneFrame::Attach(given_up).encode_plain().unwrap())
+    peer.on_lane_frame(FIRST, LANE, LaneFrame::Attach(given_up).encode_plain().unwrap())
         .unwrap();
     assert_eq!(open_and_closed(&peer), (1, 0), "the new lane goes on");
     assert_eq!(outbox.metrics().control, 2, "its kind and its answer, and nothing of the old one");
-    peer.on_lane_frame(2, LANE, frame(0, 0, &[2])).unwrap();
+    peer.on_lane_frame(SECOND, LANE, frame(0, 0, &[2])).unwrap();
     assert_eq!(open_and_closed(&peer), (1, 0));
-    goodbye(2);
+    goodbye(SECOND);
     assert_eq!(open_and_closed(&peer), (0, 0));
     drop((node, new));
 }
@@ -163,8 +165,8 @@ async fn what_a_lane_owes_is_told_in_its_own_connection() {
     // The lane has not been attached to the second connection, whose peer would ignore the message.
     let upstream: &dyn Upstream = &*peer;
     for (outbox, expected) in outboxes.iter().zip([[0, 0], [0, 2]]) {
-        upstream.send_credit(outbox.epoch, LANE);
-        upstream.piggyback_credit(outbox.epoch, LANE);
+        upstream.send_credit(outbox.connection, LANE);
+        upstream.piggyback_credit(outbox.connection, LANE);
         assert_eq!(waiting(), expected);
     }
     node.shutdown().await.unwrap();
@@ -177,15 +179,15 @@ async fn a_lane_that_two_connections_bring_at_one_time_is_one() {
     let receiver = node.receiver::<u32>("n").capacity(4).await.unwrap();
     let peer = node.inner().peers.peer(NodeId(9), None);
     // Both attach requests arrive before either is handled.
-    for epoch in [1, 2] {
-        peer.open_incoming(epoch, LANE, &attach_to(&receiver));
+    for connection in [FIRST, SECOND] {
+        peer.open_incoming(connection, LANE, &attach_to(&receiver));
     }
-    let credit: Vec<_> = peer.take_all_updates(2, &[LANE]).collect();
+    let credit: Vec<_> = peer.take_all_updates(SECOND, &[LANE]).collect();
     assert!(
         matches!(&credit[..], [Control::Credit(credit)] if credit.limit_messages == 4),
         "{credit:?}"
     );
-    assert_eq!(peer.take_all_updates(1, &[LANE]).next(), None);
+    assert_eq!(peer.take_all_updates(FIRST, &[LANE]).next(), None);
     drop(receiver);
 }
 
@@ -218,14 +220,14 @@ async fn a_sender_that_has_said_its_last_word_owes_no_answer() {
     let node = start(&network, &list, "a:1").await;
     let mut receiver = node.receiver::<u8>("n").await.unwrap();
     let peer = linked(&node);
-    peer.open_incoming(1, LANE, &attach_to(&receiver));
-    peer.on_lane_frame(1, LANE, frame(0, 0, &[1])).unwrap();
-    peer.on_lane_frame(1, LANE, LaneFrame::Fin.encode_plain().unwrap()).unwrap();
+    peer.open_incoming(FIRST, LANE, &attach_to(&receiver));
+    peer.on_lane_frame(FIRST, LANE, frame(0, 0, &[1])).unwrap();
+    peer.on_lane_frame(FIRST, LANE, LaneFrame::Fin.encode_plain().unwrap()).unwrap();
     // The message is still here when the receiver closes.
     receiver.close();
-    peer.incoming.lock().add_request(1, LANE, PendingRequest::Credit);
+    peer.incoming.lock().add_request(FIRST, LANE, PendingRequest::Credit);
     tokio::time::advance(2 * node.inner().shared.config.times.lane).await;
-    peer.check_answers_in_time(1).unwrap();
+    peer.check_answers_in_time(FIRST).unwrap();
     assert_eq!(receiver.recv().await, Ok(Some(1)));
     assert_eq!(receiver.recv().await, Ok(None));
     drop(receiver);
@@ -245,7 +247,7 @@ async fn worker_with_peer() -> (Node, crate::Worker<u8>, Arc<Peer>, Attach) {
 
 /// The inbox of an incoming lane, and its account there.
 fn live(peer: &Peer, lane: LaneId) -> (Arc<Inbox>, AccountId) {
-    match peer.incoming.lock().get(1, lane) {
+    match peer.incoming.lock().get(FIRST, lane) {
         Some(InEntry::Open(inbox, account)) => (inbox.clone(), *account),
         _ => panic!("lane {lane} is not open"),
     }
@@ -261,7 +263,7 @@ fn written(peer: &Peer, due: &[LaneId]) -> Vec<Control> {
     queue
         .controls
         .into_iter()
-        .chain(peer.take_all_updates(1, &queue.credit_due))
+        .chain(peer.take_all_updates(FIRST, &queue.credit_due))
         .collect()
 }
 
@@ -272,22 +274,22 @@ async fn credit_never_goes_backwards_while_slots_are_reclaimed() {
     let (_node, _worker, peer, attach) = worker_with_peer().await;
     let (returned_messages, returned_bytes, need_bytes, flush_below) = Default::default();
     let want = Want { returned_messages, returned_bytes, wanting: true, need_bytes, flush_below };
-    peer.open_incoming(1, LANE, &attach);
-    peer.open_incoming(1, OTHER, &attach);
+    peer.open_incoming(FIRST, LANE, &attach);
+    peer.open_incoming(FIRST, OTHER, &attach);
     let ((inbox, account), (_, other)) = (live(&peer, LANE), live(&peer, OTHER));
-    inbox.with(|core| core.on_want(account, 1, &want)).unwrap();
+    inbox.with(|core| core.on_want(account, FIRST, &want)).unwrap();
     inbox
-        .with(|core| core.on_want(account, 1, &Want { wanting: false, ..want }))
+        .with(|core| core.on_want(account, FIRST, &Want { wanting: false, ..want }))
         .unwrap();
     written(&peer, &[]);
 
     // The first lane has all slots, the other one asks for some, and a job arrives.
     inbox.with_deferred_effects(|core| {
-        core.on_want(other, 1, &want).unwrap();
+        core.on_want(other, FIRST, &want).unwrap();
         let Ok(LaneFrame::Data(header, records)) = LaneFrame::decode(frame(0, 0, &[1])) else {
             panic!("no data frame");
         };
-        core.on_data(account, 1, &header, records, &peer.shared.in_place).unwrap();
+        core.on_data(account, FIRST, &header, records, &peer.shared.in_place).unwrap();
     });
     // Another thread is still sending the notifications.
     let effects = inbox.with_deferred_effects(|core| core.take_effects(false));
@@ -303,7 +305,7 @@ async fn credit_never_goes_backwards_while_slots_are_reclaimed() {
     let reclaim = sent.iter().position(|control| *control == Control::Reclaim(LANE));
     assert!(matches!(sent[reclaim.unwrap() - 1], Control::Credit(_)), "{sent:?}");
     tokio::time::advance(2 * peer.shared.config.times.lane).await;
-    assert_eq!(peer.check_answers_in_time(1).unwrap_err().kind, Breach::Unanswered);
+    assert_eq!(peer.check_answers_in_time(FIRST).unwrap_err().kind, Breach::Unanswered);
 }
 
 /// The writer may fetch the reports of a lane before the notifications of its attachment have run.
@@ -313,8 +315,8 @@ async fn the_first_reports_of_a_connection_are_not_overtaken() {
     let inbox = peer.shared.demand_inbox(&attach.receiver).unwrap();
     let effects = inbox.with_deferred_effects(|core| {
         let source = Source::Remote { node: peer.id, lane: LANE, upstream: peer.clone() };
-        let account = core.open(source, 1, &attach).unwrap();
-        assert!(peer.incoming.lock().begin(1, LANE, inbox.clone(), account));
+        let account = core.open(source, FIRST, &attach).unwrap();
+        assert!(peer.incoming.lock().begin(FIRST, LANE, inbox.clone(), account));
         core.settle_job(
             crate::inbox::InboxJobId { account, number: 0 },
             Flags::default(),

@@ -6,7 +6,6 @@
 //! - An accepted message is *held* in memory until it is *settled*, which means that its outcome is final.
 //! - The *outbox* is the send queue of a connection. A lane with frames to send is *queued* there, and the connection's
 //!   writer then fetches the frames.
-//! - The *epoch* in the lane's attachment is the number of its connection, or 0 without one.
 //!
 //! Messages are encoded under the lane's lock, so the user's `Serialize` implementation runs under it too. If that
 //! implementation sends another message, the send fails instead of risking a deadlock on the same lock.
@@ -35,6 +34,7 @@ use super::{Peer, Source, shared::ViewSync};
 use crate::{
     LaneId, NodeId, ReceiverId,
     budget::{Allowance, Budget},
+    id::ConnectionNumber,
     lane::{Outbound, ReceiptCell, Returned},
     link::Outbox,
     wire::ReceiverKind,
@@ -173,8 +173,9 @@ impl OutLaneState {
     #[inline]
     fn is_to_be_queued(&self) -> bool {
         !self.attachment.queued
-            && self.attachment.epoch != 0
-            && (self.lane.has_frames_for(self.attachment.epoch) || self.untold_stream().is_some())
+            && self.attachment.connection != ConnectionNumber::NONE
+            && (self.lane.has_frames_for(self.attachment.connection)
+                || self.untold_stream().is_some())
     }
 }
 
@@ -356,7 +357,7 @@ impl OutLane {
     /// Attaches the lane to a connection of its peer.
     pub(super) fn attach(self: &Arc<Self>, outbox: &Arc<Outbox>) {
         let mut state = self.lock_for_change();
-        if state.attachment.epoch == outbox.epoch {
+        if state.attachment.connection == outbox.connection {
             // The lane was opened while the connection was being established, and both steps attach it.
             return;
         }
@@ -371,7 +372,7 @@ impl OutLane {
         let Some(peer) = self.peer.upgrade() else {
             return;
         };
-        let has_connection = self.lock_for_change().attachment.epoch != 0;
+        let has_connection = self.lock_for_change().attachment.connection != ConnectionNumber::NONE;
         if has_connection {
             return;
         }

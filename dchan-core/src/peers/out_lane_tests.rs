@@ -16,13 +16,13 @@ async fn silence_in_a_connection_says_nothing_of_the_next() {
     let receiver = ReceiverId { boot: hello.boot, counter: 1 };
     let lane = peer.open(&Namespace::new("n").unwrap(), receiver, Weak::<Router>::new());
     let is_suspended = || lane.read(|state| state.attachment.suspended);
-    lane.suspend(1, true);
+    lane.suspend(ConnectionNumber(1), true);
     assert!(is_suspended());
     connect(2);
     // The task that found the peer silent in the first one may still be running.
-    lane.suspend(1, true);
+    lane.suspend(ConnectionNumber(1), true);
     assert!(!is_suspended());
-    lane.suspend(2, true);
+    lane.suspend(ConnectionNumber(2), true);
     assert!(is_suspended());
     drop(node);
 }

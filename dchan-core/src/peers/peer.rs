@@ -1,7 +1,6 @@
 //! Another node as this node sees it: the connection to it, if there is one, and the lanes in both directions.
 //!
-//! A [`Peer`] outlives its connections. They are numbered from 1 on, and that number is the *epoch*. The tasks of an
-//! old connection may still run beside the next one, so most calls name their epoch, and what comes too late is
+//! A [`Peer`] outlives its connections. Most calls name theirs by its [`ConnectionNumber`], and what comes too late is
 //! dropped.
 //!
 //! A peer also outlives the node's processes. A *boot* id names one process, and the *incarnation* is a counter that
@@ -74,8 +73,8 @@ use super::{
 use crate::{
     Addr, Boot, Held, LinkState, LogLimit, NodeEntry, NodeId, PeerInfo,
     changes::Changes,
+    id::ConnectionNumber,
     inbox::Inbox,
-    lane::Epoch,
     link::Outbox,
     metrics::PeerCounters,
     wire::{Control, Hello},
@@ -111,8 +110,8 @@ pub(crate) struct Peer {
     transition_lock: Mutex<()>,
     /// The send queue of the current connection.
     outbox: ArcSwapOption<Outbox>,
-    /// The epoch of the current connection, or 0 without one.
-    up: watch::Sender<Epoch>,
+    /// The number of the current connection.
+    up: watch::Sender<ConnectionNumber>,
     pub(super) incoming: Mutex<InLanes>,
 
     /// Notified when the membership view has a new entry for the peer: its address may have changed.
@@ -189,7 +188,7 @@ impl Peer {
             state: Mutex::default(),
             transition_lock: Mutex::default(),
             outbox: ArcSwapOption::empty(),
-            up: watch::Sender::new(0),
+            up: watch::Sender::new(ConnectionNumber::NONE),
             incoming: Mutex::default(),
             listed: Notify::new(),
             used: Notify::new(),
@@ -250,9 +249,9 @@ impl Peer {
         }
     }
 
-    /// The number of the current or last connection, or 0 if there was none.
-    pub(super) fn epoch(&self) -> Epoch {
-        self.state.lock().link.epoch()
+    /// The number of the current or last connection.
+    pub(super) fn connection(&self) -> ConnectionNumber {
+        self.state.lock().link.connection()
     }
 
     /// The outbox of the current connection.
@@ -264,13 +263,13 @@ impl Peer {
     pub(super) fn direct_outbox(&self) -> Option<Arc<Outbox>> {
         // The outbox is read first: a connection is marked as relayed before its outbox is published.
         let outbox = self.outbox()?;
-        let relayed = self.state.lock().link.relayed_epoch();
-        (outbox.epoch != relayed).then_some(outbox)
+        let relayed = self.state.lock().link.last_relayed();
+        (outbox.connection != relayed).then_some(outbox)
     }
 
-    /// The outbox of the connection `epoch`, if that is the current one.
-    pub(super) fn outbox_of(&self, epoch: Epoch) -> Option<Arc<Outbox>> {
-        self.outbox().filter(|outbox| outbox.epoch == epoch)
+    /// The outbox of `connection`, if that is the current one.
+    pub(super) fn outbox_of(&self, connection: ConnectionNumber) -> Option<Arc<Outbox>> {
+        self.outbox().filter(|outbox| outbox.connection == connection)
     }
 
     /// Sends a control message in the current connection, if there is one.
@@ -280,16 +279,16 @@ impl Peer {
         }
     }
 
-    /// Sends a control message in the connection `epoch`. Discards it if that is not the current one.
-    pub(super) fn control_in(&self, epoch: Epoch, control: Control) {
-        if let Some(outbox) = self.outbox_of(epoch) {
+    /// Sends a control message in `connection`. Discards it if that is not the current one.
+    pub(super) fn control_in(&self, connection: ConnectionNumber, control: Control) {
+        if let Some(outbox) = self.outbox_of(connection) {
             outbox.control(control);
         }
     }
 
     /// Whether there is a connection to the peer.
     pub(crate) fn is_up(&self) -> bool {
-        *self.up.borrow() != 0
+        *self.up.borrow() != ConnectionNumber::NONE
     }
 
     /// Whether there is a connection to a process that advertises `addr`.
@@ -297,8 +296,8 @@ impl Peer {
         self.is_up() && self.state.lock().link.hello().is_some_and(|hello| hello.addr == *addr)
     }
 
-    /// Watches the epoch of the current connection, which is 0 without one.
-    pub(crate) fn watch_up(&self) -> watch::Receiver<Epoch> {
+    /// Watches the number of the current connection.
+    pub(crate) fn watch_up(&self) -> watch::Receiver<ConnectionNumber> {
         self.up.subscribe()
     }
 

@@ -205,14 +205,14 @@ impl Peer {
     /// Tries from time to time to replace the current connection, which is relayed, by a direct one. Returns when the
     /// relayed connection has ended. Both ends of the connection run this.
     pub(super) async fn replace_relayed(self: &Arc<Self>) {
-        let epoch = self.epoch();
+        let connection = self.connection();
         let mut up = self.watch_up();
         let (first_pause, longest_pause) = DIRECT_RETRY_BACKOFF;
         let mut backoff = Backoff::new(first_pause, longest_pause, self.shared.random());
 
         loop {
             let pause = backoff.next_wait();
-            let has_ended = timeout(pause, up.wait_for(|up| *up != epoch)).await.is_ok();
+            let has_ended = timeout(pause, up.wait_for(|up| *up != connection)).await.is_ok();
             if has_ended {
                 break;
             }

@@ -5,7 +5,7 @@
 //! if its connection ends.
 //!
 //! An `Ask` is a request of this node with the channel for its answer. A `Question` is a request of the peer, as the
-//! membership gets it. An *epoch* is the number of a connection, and the *outbox* is its send queue.
+//! membership gets it. The *outbox* is the send queue of a connection.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -15,7 +15,7 @@ use tokio::sync::oneshot;
 use super::{Peer, SenderRequest, call_back::CallBackRequest, relay::RelayRequest};
 use crate::{
     Ask, Breach, ErrorKind, Frame, LaneId, Question, RequestError, Requests,
-    lane::Epoch,
+    id::ConnectionNumber,
     link::{Outbox, ProtocolError},
     wire::CHUNK,
 };
@@ -206,7 +206,7 @@ impl Peer {
     /// the caller.
     pub(super) fn on_request_frame(
         self: &Arc<Self>,
-        epoch: Epoch,
+        connection: ConnectionNumber,
         payload: Bytes,
     ) -> Result<(), ProtocolError> {
         let Some(&[id @ .., kind]) = payload.first_chunk::<HEADER>() else {
@@ -217,7 +217,7 @@ impl Peer {
 
         let mut requests = self.requests.lock();
         // Parts that arrive late from an older connection must not mix with those of this one.
-        let Some(outbox) = self.outbox_of(epoch) else {
+        let Some(outbox) = self.outbox_of(connection) else {
             return Ok(());
         };
         requests.count_frame();
@@ -313,10 +313,12 @@ mod tests {
             let rank = Rank { attempt, dialler: NodeId(9) };
             peer.establish(&node.inner().shared.hello(1), rank).unwrap();
         }
-        peer.on_request_frame(1, part(7, REQUEST | MORE_PARTS)).unwrap();
-        peer.on_request_frame(2, part(8, REQUEST)).unwrap();
-        peer.on_request_frame(2, part(9, REQUEST | MORE_PARTS)).unwrap();
-        peer.on_request_frame(2, part(10, REQUEST)).unwrap_err();
+        peer.on_request_frame(ConnectionNumber(1), part(7, REQUEST | MORE_PARTS))
+            .unwrap();
+        peer.on_request_frame(ConnectionNumber(2), part(8, REQUEST)).unwrap();
+        peer.on_request_frame(ConnectionNumber(2), part(9, REQUEST | MORE_PARTS))
+            .unwrap();
+        peer.on_request_frame(ConnectionNumber(2), part(10, REQUEST)).unwrap_err();
         node.shutdown().await.unwrap();
     }
 
@@ -330,7 +332,7 @@ mod tests {
 
         peer.requests.lock().recent_frames = u32::MAX;
         let part = frames(7, REQUEST | MORE_PARTS, b"a").remove(0).payload;
-        peer.on_request_frame(1, part).unwrap();
+        peer.on_request_frame(ConnectionNumber(1), part).unwrap();
         assert_eq!(peer.requests.lock().take_recent_frames(), u32::MAX);
         node.shutdown().await.unwrap();
     }

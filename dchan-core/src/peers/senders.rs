@@ -12,7 +12,7 @@ use tokio::{
 };
 
 use super::{Peer, SenderRequest};
-use crate::{Addr, Ask, RequestError};
+use crate::{Addr, Ask, RequestError, id::ConnectionNumber};
 
 /// How many requests to one peer are open at a time. They must leave room for those of the membership.
 const MAX_OPEN_REQUESTS: usize = 8;
@@ -44,7 +44,7 @@ impl Peer {
         let mut up = self.watch_up();
         loop {
             // This cannot fail, because the peer owns the sending half.
-            let _connected = up.wait_for(|epoch| *epoch != 0).await.map(drop);
+            let _connected = up.wait_for(|up| *up != ConnectionNumber::NONE).await.map(drop);
 
             let (reply, answer) = oneshot::channel();
             let deadline = Instant::now() + times.lane;

@@ -1,24 +1,25 @@
 //! Stores arriving messages in the inbox, from other nodes and from local senders.
 //!
-//! `epoch` is the number of the connection on which a frame has arrived. A *local* sender is one in this process. It
-//! uses credit like a sending node, but reads that credit directly, through the methods at the end of this file.
+//! A *local* sender is one in this process. It uses credit like a sending node, but reads that credit directly, through
+//! the methods at the end of this file.
 
 use std::sync::Arc;
 
 use super::{Core, with_node_entries};
 use crate::{
+    id::ConnectionNumber,
     inbox::{AnnouncedType, Batch, Body, InPlace},
-    lane::{AccountId, Arrival, ArrivalBody, ChunkOutcome, Epoch, ErasedQueue, LaneFault, Volume},
+    lane::{AccountId, Arrival, ArrivalBody, ChunkOutcome, ErasedQueue, LaneFault, Volume},
     wire::{Chunk, DataHeader, Flags, Records, TypeSchema, Want},
 };
 
 impl Core {
-    /// Stores the small messages of a frame, unless the lane is not in connection `epoch`. Returns an error if the
-    /// sending node has violated the protocol.
+    /// Stores the small messages of a frame, unless the lane is not in `connection`. Returns an error if the sending
+    /// node has violated the protocol.
     pub(crate) fn on_data(
         &mut self,
         account: AccountId,
-        epoch: Epoch,
+        connection: ConnectionNumber,
         header: &DataHeader,
         records: Records,
         in_place: &InPlace,
@@ -30,7 +31,8 @@ impl Core {
         let has_caught_up = self.queue.is_empty();
         let records = in_place.keep_or_copy(records, has_caught_up);
         let admit = |volume| self.window.on_received(account, volume);
-        let Some((arrival, bytes)) = lane.inbound.on_data(epoch, header, records, admit)? else {
+        let Some((arrival, bytes)) = lane.inbound.on_data(connection, header, records, admit)?
+        else {
             return Ok(());
         };
 
@@ -42,7 +44,7 @@ impl Core {
     pub(crate) fn on_chunk(
         &mut self,
         account: AccountId,
-        epoch: Epoch,
+        connection: ConnectionNumber,
         header: &DataHeader,
         chunk: Chunk,
     ) -> Result<(), LaneFault> {
@@ -60,7 +62,7 @@ impl Core {
         let chunk = Chunk { body: InPlace::keep_or_copy_chunk(chunk.body), ..chunk };
 
         let admit = |volume| self.window.on_received(account, volume);
-        match lane.inbound.on_chunk(epoch, header, chunk, max, admit)? {
+        match lane.inbound.on_chunk(connection, header, chunk, max, admit)? {
             ChunkOutcome::Completed(arrival) => self.enqueue(account, arrival, total),
             ChunkOutcome::Stored => {
                 self.window.on_large_part(account, total);
@@ -171,18 +173,23 @@ impl Core {
 
     /// Records the type that the sending node has announced for the next messages of a lane. The receiver converts
     /// them to its own type when it decodes them.
-    pub(crate) fn on_schema(&mut self, account: AccountId, epoch: Epoch, schema: &TypeSchema) {
+    pub(crate) fn on_schema(
+        &mut self,
+        account: AccountId,
+        connection: ConnectionNumber,
+        schema: &TypeSchema,
+    ) {
         if let Some(lane) = self.lanes.get_mut(&account)
-            && lane.inbound.is_attached(epoch)
+            && lane.inbound.is_attached(connection)
         {
             lane.types.on_schema(lane.source.node(), schema);
         }
     }
 
     /// Records that the sending node does not know the type of the next messages of a lane.
-    pub(crate) fn on_unknown_type(&mut self, account: AccountId, epoch: Epoch) {
+    pub(crate) fn on_unknown_type(&mut self, account: AccountId, connection: ConnectionNumber) {
         if let Some(lane) = self.lanes.get_mut(&account)
-            && lane.inbound.is_attached(epoch)
+            && lane.inbound.is_attached(connection)
         {
             lane.types.on_unknown(lane.source.node());
         }
@@ -193,14 +200,14 @@ impl Core {
     pub(crate) fn on_want(
         &mut self,
         account: AccountId,
-        epoch: Epoch,
+        connection: ConnectionNumber,
         want: &Want,
     ) -> Result<(), LaneFault> {
         let Some(lane) = self.lanes.get(&account) else {
             return Ok(());
         };
         // A lane that has ended has no credit to return.
-        if !lane.inbound.is_attached(epoch) || lane.ended {
+        if !lane.inbound.is_attached(connection) || lane.ended {
             return Ok(());
         }
 

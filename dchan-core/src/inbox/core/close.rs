@@ -40,8 +40,8 @@ impl Core {
         for (&account, lane) in self.lanes.iter() {
             match &lane.source {
                 Source::Remote { lane: id, upstream, .. } => {
-                    let epoch = lane.inbound.newest();
-                    self.effects.push(Effect::Stop(upstream.clone(), epoch, *id));
+                    let connection = lane.inbound.newest();
+                    self.effects.push(Effect::Stop(upstream.clone(), connection, *id));
                 }
                 Source::Local { sender, .. } => {
                     self.effects.push(Effect::StopLocal(sender.clone()));

@@ -14,26 +14,36 @@ use std::sync::Arc;
 use super::{Core, Effect};
 use crate::{
     LaneId,
+    id::ConnectionNumber,
     inbox::{LocalSender, Source, Upstream},
-    lane::{AccountId, Epoch},
+    lane::AccountId,
     wire::{Control, Credit, Skipped},
 };
 
 /// Where the credit of a lane from another node is sent.
 pub(super) struct CreditRoute {
     pub(super) upstream: Arc<dyn Upstream>,
-    pub(super) epoch: Epoch,
+    pub(super) connection: ConnectionNumber,
     pub(super) lane: LaneId,
 }
 
 impl Core {
     /// The control messages that the sending node of a lane must get next, in this order. The caller sends them: taken
-    /// messages and outcomes count as reported from now on. Empty if the lane is not in connection `epoch`.
-    pub(crate) fn due(&mut self, account: AccountId, id: LaneId, epoch: Epoch) -> Vec<Control> {
-        let repeated = self.repeated_reports(account, id, epoch);
+    /// messages and outcomes count as reported from now on. Empty if the lane is not in `connection`.
+    pub(crate) fn due(
+        &mut self,
+        account: AccountId,
+        id: LaneId,
+        connection: ConnectionNumber,
+    ) -> Vec<Control> {
+        let repeated = self.repeated_reports(account, id, connection);
         let mut due: Vec<_> = repeated.into_iter().map(Control::Report).collect();
 
-        if self.lanes.get(&account).is_some_and(|lane| lane.inbound.is_attached(epoch)) {
+        if self
+            .lanes
+            .get(&account)
+            .is_some_and(|lane| lane.inbound.is_attached(connection))
+        {
             // The credit acknowledges the arrival of jobs, and new reports may name only acknowledged jobs.
             due.push(Control::Credit(self.credit_of(account, id)));
 
@@ -45,7 +55,7 @@ impl Core {
             }
         }
 
-        due.extend(self.reports(account, id, epoch).into_iter().map(Control::Report));
+        due.extend(self.reports(account, id, connection).into_iter().map(Control::Report));
         due
     }
 
@@ -69,8 +79,8 @@ impl Core {
     /// Reports taken messages and outcomes of jobs to the sending node of a lane at once, with its current credit. Does
     /// nothing if there are none to report, even if there is new credit, or if the sender is in this process.
     pub(super) fn send_credit(&mut self, account: AccountId) {
-        if let Some(CreditRoute { upstream, epoch, lane }) = self.credit_route(account) {
-            self.effects.push(Effect::SendCredit(upstream, epoch, lane));
+        if let Some(CreditRoute { upstream, connection, lane }) = self.credit_route(account) {
+            self.effects.push(Effect::SendCredit(upstream, connection, lane));
         }
     }
 
@@ -85,7 +95,11 @@ impl Core {
         let Source::Remote { lane: id, upstream, .. } = &lane.source else {
             return None;
         };
-        Some(CreditRoute { upstream: upstream.clone(), epoch: lane.inbound.epoch(), lane: *id })
+        Some(CreditRoute {
+            upstream: upstream.clone(),
+            connection: lane.inbound.connection(),
+            lane: *id,
+        })
     }
 
     /// Whether another lane waits for credit that this one has not used.
@@ -129,8 +143,8 @@ impl Core {
             match &lane.source {
                 Source::Remote { .. } if attaching == Some(account) => {}
                 Source::Remote { lane: id, upstream, .. } => {
-                    let epoch = lane.inbound.epoch();
-                    self.effects.push(Effect::SendCredit(upstream.clone(), epoch, *id));
+                    let connection = lane.inbound.connection();
+                    self.effects.push(Effect::SendCredit(upstream.clone(), connection, *id));
                 }
                 Source::Local { sender, .. } => {
                     self.effects.push(Effect::Granted(sender.clone()));
@@ -143,11 +157,11 @@ impl Core {
             let Some(lane) = self.lanes.get(&account) else {
                 continue;
             };
-            let epoch = lane.inbound.epoch();
+            let connection = lane.inbound.connection();
             match lane.source.clone() {
                 // The writer sends the request behind the lane's credit, which it must not overtake.
                 Source::Remote { lane: id, upstream, .. } => {
-                    self.effects.push(Effect::SendCredit(upstream, epoch, id));
+                    self.effects.push(Effect::SendCredit(upstream, connection, id));
                 }
                 Source::Local { sender, .. } => {
                     has_reclaimed |= self.reclaim_local(account, &sender);

@@ -1,8 +1,7 @@
 //! The lifecycle of incoming lanes: opening, resuming on a new connection, and ending.
 //!
-//! A sending node opens or resumes a lane with `Attach`, on the connection with the number `epoch`. The answer,
-//! `Resumed`, names the frame from which it must send again. It ends the lane with `Fin`, and `Closed` tells it how
-//! many messages were settled in the end.
+//! A sending node opens or resumes a lane with `Attach`. The answer, `Resumed`, names the frame from which it must send
+//! again. It ends the lane with `Fin`, and `Closed` tells it how many messages were settled in the end.
 //!
 //! A lane that has *ended* gets no more messages, but stays until it is *drained*, which means that all of its messages
 //! are settled. This node *gives up* a lane by ending it without a `Fin`.
@@ -12,9 +11,9 @@ use std::sync::Arc;
 use super::{Core, Effect, InLane, State, work::Work};
 use crate::{
     NodeId,
-    id::JobOrigin,
+    id::{ConnectionNumber, JobOrigin},
     inbox::{LocalSender, Source, StreamEnd, announced_type::AnnouncedTypes},
-    lane::{AccountId, Epoch, Inbound},
+    lane::{AccountId, Inbound},
     wire::{Attach, Resumed},
 };
 
@@ -42,7 +41,7 @@ impl Core {
     pub(crate) fn open(
         &mut self,
         source: Source,
-        epoch: Epoch,
+        connection: ConnectionNumber,
         attach: &Attach,
     ) -> Option<AccountId> {
         if self.state != State::Open {
@@ -50,7 +49,7 @@ impl Core {
         }
 
         let account = self.add_lane(source);
-        self.attach(account, epoch, attach);
+        self.attach(account, connection, attach);
         Some(account)
     }
 
@@ -81,10 +80,15 @@ impl Core {
         }
     }
 
-    /// Moves a lane to connection `epoch`, if that is newer than its last one, and answers its `Attach`. If this node
-    /// has given the lane up, and no job of it is left, the sending node learns instead how the lane ended, as soon as
-    /// the stored messages are taken.
-    pub(crate) fn attach(&mut self, account: AccountId, epoch: Epoch, attach: &Attach) {
+    /// Moves a lane to `connection`, if that is newer than its last one, and answers its `Attach`. If this node has
+    /// given the lane up, and no job of it is left, the sending node learns instead how the lane ended, as soon as the
+    /// stored messages are taken.
+    pub(crate) fn attach(
+        &mut self,
+        account: AccountId,
+        connection: ConnectionNumber,
+        attach: &Attach,
+    ) {
         let is_open = self.state == State::Open;
         let Some(lane) = self.lanes.get_mut(&account) else {
             return;
@@ -105,7 +109,7 @@ impl Core {
         let Source::Remote { lane: id, upstream, .. } = lane.source.clone() else {
             return;
         };
-        let is_newest = lane.inbound.attach(epoch, attach.settled);
+        let is_newest = lane.inbound.attach(connection, attach.settled);
         if !is_newest {
             // A newer connection has replaced this one.
             return;
@@ -126,15 +130,15 @@ impl Core {
         self.balance(Some(account));
         let credit = self.credit_of(account, id);
 
-        self.effects.push(Effect::Kind(upstream.clone(), epoch, id, self.kind()));
+        self.effects.push(Effect::Kind(upstream.clone(), connection, id, self.kind()));
         // The answer is an effect, so that later effects cannot overtake it. The sending node ignores credit and
         // reports that arrive before the answer.
         let resumed = Resumed { next_frame, largest: self.max_message, credit };
-        self.effects.push(Effect::Resumed(upstream.clone(), epoch, resumed));
+        self.effects.push(Effect::Resumed(upstream.clone(), connection, resumed));
         self.attach_worker(account);
         if !is_open {
             // `Stop` follows the answer, so that messages which the last connection lost go to other receivers, too.
-            self.effects.push(Effect::Stop(upstream, epoch, id));
+            self.effects.push(Effect::Stop(upstream, connection, id));
         }
 
         // The receiver may be working through a batch that came through an earlier connection. The messages that it
@@ -172,12 +176,12 @@ impl Core {
     }
 
     /// Handles `Fin` from the sending node: the lane ends, and messages that have arrived are still delivered.
-    pub(crate) fn on_fin(&mut self, account: AccountId, epoch: Epoch) {
+    pub(crate) fn on_fin(&mut self, account: AccountId, connection: ConnectionNumber) {
         let Some(lane) = self.lanes.get_mut(&account) else {
             return;
         };
 
-        lane.inbound.on_fin(epoch);
+        lane.inbound.on_fin(connection);
         if lane.inbound.is_finished() {
             self.end_lane(account);
         }

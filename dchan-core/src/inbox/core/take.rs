@@ -69,8 +69,8 @@ impl Core {
     /// reply. They stay scheduled, so they are sent at once if the application asks for more messages before that.
     fn piggyback_pending_acks(&mut self) {
         for &account in &self.pending_acks {
-            if let Some(CreditRoute { upstream, epoch, lane }) = self.credit_route(account) {
-                self.effects.push(Effect::PiggybackCredit(upstream, epoch, lane));
+            if let Some(CreditRoute { upstream, connection, lane }) = self.credit_route(account) {
+                self.effects.push(Effect::PiggybackCredit(upstream, connection, lane));
             }
         }
     }

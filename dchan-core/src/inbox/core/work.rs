@@ -17,7 +17,6 @@
 //!   credit and reports with `Core::due`.
 //! - A lane is *given up* if one of its two nodes has stopped waiting for the other, so that its jobs may have gone to
 //!   other workers. A job that is finished after that is *late*: see `counted`.
-//! - `epoch` is the number of a connection to the sending node.
 
 mod body;
 mod counted;
@@ -37,9 +36,9 @@ pub(super) use self::{
 use super::{Core, Effect, State};
 use crate::{
     LaneId, NodeId,
-    id::JobOrigin,
+    id::{ConnectionNumber, JobOrigin},
     inbox::{AnnouncedType, Body, Source},
-    lane::{AccountId, Epoch, LaneFault, Reports, Volume},
+    lane::{AccountId, LaneFault, Reports, Volume},
     wire::{Flags, NackReason, Report, ReportAck},
 };
 
@@ -472,18 +471,18 @@ impl Core {
         self.send_credit(account);
     }
 
-    /// The reports with which a lane begins in connection `epoch`, if they were not sent yet: an empty one, and all
+    /// The reports with which a lane begins in `connection`, if they were not sent yet: an empty one, and all
     /// unconfirmed ones. The caller sends them before the [new ones](Self::reports).
     pub(super) fn repeated_reports(
         &mut self,
         account: AccountId,
         id: LaneId,
-        epoch: Epoch,
+        connection: ConnectionNumber,
     ) -> Vec<Report> {
         let Some(lane) = self.lanes.get_mut(&account) else {
             return Vec::new();
         };
-        if !lane.inbound.is_attached(epoch) || !lane.work.must_repeat {
+        if !lane.inbound.is_attached(connection) || !lane.work.must_repeat {
             return Vec::new();
         }
         lane.work.must_repeat = false;
@@ -493,13 +492,18 @@ impl Core {
         std::iter::once(empty).chain(lane.work.reports.unacked().cloned()).collect()
     }
 
-    /// The new reports for a lane, which the caller sends. Empty if the lane is not in connection `epoch`.
-    pub(super) fn reports(&mut self, account: AccountId, id: LaneId, epoch: Epoch) -> Vec<Report> {
+    /// The new reports for a lane, which the caller sends. Empty if the lane is not in `connection`.
+    pub(super) fn reports(
+        &mut self,
+        account: AccountId,
+        id: LaneId,
+        connection: ConnectionNumber,
+    ) -> Vec<Report> {
         let Some(lane) = self.lanes.get_mut(&account) else {
             return Vec::new();
         };
         lane.work.report_queued = false;
-        if !lane.inbound.is_attached(epoch) {
+        if !lane.inbound.is_attached(connection) {
             return Vec::new();
         }
 
@@ -517,20 +521,20 @@ impl Core {
             let Source::Remote { lane: id, upstream, .. } = lane.source.clone() else {
                 continue;
             };
-            let epoch = lane.inbound.epoch();
+            let connection = lane.inbound.connection();
 
-            for report in self.repeated_reports(account, id, epoch) {
-                self.effects.push(Effect::Report(upstream.clone(), epoch, report));
+            for report in self.repeated_reports(account, id, connection) {
+                self.effects.push(Effect::Report(upstream.clone(), connection, report));
             }
 
-            let reports = self.reports(account, id, epoch);
+            let reports = self.reports(account, id, connection);
             if !reports.is_empty() {
                 // The credit goes first: it says which jobs have arrived, and reports may only name those.
                 let credit = self.credit_of(account, id);
-                self.effects.push(Effect::Credit(upstream.clone(), epoch, credit));
+                self.effects.push(Effect::Credit(upstream.clone(), connection, credit));
             }
             for report in reports {
-                self.effects.push(Effect::Report(upstream.clone(), epoch, report));
+                self.effects.push(Effect::Report(upstream.clone(), connection, report));
             }
 
             self.note_uncounted(account);

@@ -4,18 +4,18 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 
-use super::{Epoch, Step, World};
-use crate::wire::Control;
+use super::{Step, World};
+use crate::{id::ConnectionNumber, wire::Control};
 
 /// All past and present connections between a sending node and a receiving node.
 #[derive(Clone, Debug, Hash)]
 pub(super) struct Link {
     /// The connection that each side is in. A side that is behind has not noticed that its connection is broken.
-    pub(super) sender_epoch: Epoch,
-    pub(super) receiver_epoch: Epoch,
-    pub(super) newest: Epoch,
+    pub(super) sender_connection: ConnectionNumber,
+    pub(super) receiver_connection: ConnectionNumber,
+    pub(super) newest: ConnectionNumber,
     pub(super) sender_known_gone: bool,
-    connections: BTreeMap<Epoch, Queues>,
+    connections: BTreeMap<ConnectionNumber, Queues>,
 }
 
 /// The frames and control messages that are on their way in a connection.
@@ -28,26 +28,26 @@ struct Queues {
 impl Link {
     pub(super) fn new() -> Self {
         Self {
-            sender_epoch: 1,
-            receiver_epoch: 1,
-            newest: 1,
+            sender_connection: ConnectionNumber(1),
+            receiver_connection: ConnectionNumber(1),
+            newest: ConnectionNumber(1),
             sender_known_gone: false,
             connections: BTreeMap::new(),
         }
     }
 
     pub(super) fn push_frame(&mut self, lane: u64, payload: Bytes) {
-        let queues = self.connections.entry(self.sender_epoch).or_default();
+        let queues = self.connections.entry(self.sender_connection).or_default();
         queues.lanes.entry(lane).or_default().push_back(payload);
     }
 
     pub(super) fn push_control(&mut self, control: &Control) {
-        let queues = self.connections.entry(self.receiver_epoch).or_default();
+        let queues = self.connections.entry(self.receiver_connection).or_default();
         queues.control.push_back(control.encode(Vec::new()).into());
     }
 
-    pub(super) fn pop_frame(&mut self, epoch: Epoch, lane: u64) -> Option<Bytes> {
-        let queues = self.connections.get_mut(&epoch)?;
+    pub(super) fn pop_frame(&mut self, connection: ConnectionNumber, lane: u64) -> Option<Bytes> {
+        let queues = self.connections.get_mut(&connection)?;
         let queue = queues.lanes.get_mut(&lane)?;
         let frame = queue.pop_front();
         if queue.is_empty() {
@@ -57,8 +57,8 @@ impl Link {
         frame
     }
 
-    pub(super) fn pop_control(&mut self, epoch: Epoch) -> Option<Control> {
-        let mut payload = self.connections.get_mut(&epoch)?.control.pop_front()?;
+    pub(super) fn pop_control(&mut self, connection: ConnectionNumber) -> Option<Control> {
+        let mut payload = self.connections.get_mut(&connection)?.control.pop_front()?;
         self.tidy();
         Control::decode_next(&mut payload).unwrap()
     }
@@ -71,12 +71,12 @@ impl Link {
 
     /// Drops what is left in connections that neither side is in any more.
     pub(super) fn lose_stale(&mut self) {
-        let (sender, receiver) = (self.sender_epoch, self.receiver_epoch);
-        for (&epoch, queues) in &mut self.connections {
-            if epoch < receiver {
+        let (sender, receiver) = (self.sender_connection, self.receiver_connection);
+        for (&connection, queues) in &mut self.connections {
+            if connection < receiver {
                 queues.lanes.clear();
             }
-            if epoch < sender {
+            if connection < sender {
                 queues.control.clear();
             }
         }
@@ -95,13 +95,13 @@ impl Link {
     }
 
     pub(super) fn deliveries(&self, s: usize, r: usize, sender: bool, steps: &mut Vec<Step>) {
-        for (&epoch, queues) in &self.connections {
-            if epoch <= self.receiver_epoch {
+        for (&connection, queues) in &self.connections {
+            if connection <= self.receiver_connection {
                 let lanes = queues.lanes.keys();
-                steps.extend(lanes.map(|&lane| Step::Frame { s, r, epoch, lane }));
+                steps.extend(lanes.map(|&lane| Step::Frame { s, r, connection, lane }));
             }
-            if sender && epoch <= self.sender_epoch && !queues.control.is_empty() {
-                steps.push(Step::Control { s, r, epoch });
+            if sender && connection <= self.sender_connection && !queues.control.is_empty() {
+                steps.push(Step::Control { s, r, connection });
             }
         }
     }
@@ -114,12 +114,13 @@ impl World {
 
     pub(super) fn cut(&mut self, s: usize, r: usize) {
         self.faults.cuts = self.faults.cuts.saturating_sub(1);
-        self.link(s, r).newest += 1;
+        let link = self.link(s, r);
+        link.newest = link.newest.next();
     }
 
     pub(super) fn receiver_moves(&mut self, s: usize, r: usize) {
         let link = self.link(s, r);
-        link.receiver_epoch = link.newest;
+        link.receiver_connection = link.newest;
         let receiver = &mut self.receivers[r];
         for lane in receiver.lanes.iter_mut().filter(|(key, _)| key.0 == s).map(|(_, lane)| lane) {
             lane.inbound.detach();

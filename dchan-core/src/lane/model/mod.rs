@@ -20,14 +20,15 @@ use std::{
 };
 
 use self::{link::Link, receiver::Receiver, sender::Sender};
-use super::{Epoch, Volume};
+use super::Volume;
+use crate::id::ConnectionNumber;
 
 /// A protocol rule that is broken on purpose, to test whether the checks notice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Mutation {
     None,
     /// A lane accepts frames of connections that it is not in.
-    NoEpochFence,
+    NoConnectionFence,
     /// Messages get their number when they are accepted, so that they cannot be withdrawn.
     SequenceAtAccept,
     /// The receiving node forgets how a lane ended before the sending node has confirmed that.
@@ -154,14 +155,14 @@ enum Step {
     Frame {
         s: usize,
         r: usize,
-        epoch: Epoch,
+        connection: ConnectionNumber,
         lane: u64,
     },
     /// A control message arrives.
     Control {
         s: usize,
         r: usize,
-        epoch: Epoch,
+        connection: ConnectionNumber,
     },
     /// A receiver's application takes a message.
     Take {
@@ -277,8 +278,10 @@ impl World {
             Step::Spend { s, lane } => self.spend(rules, s, lane),
             Step::DropPermit { s, lane } => self.drop_permit(s, lane),
             Step::Poll { s, lane, budget } => self.poll(s, lane, budget),
-            Step::Frame { s, r, epoch, lane } => self.frame_arrives(rules, s, r, epoch, lane),
-            Step::Control { s, r, epoch } => self.control_arrives(rules, s, r, epoch),
+            Step::Frame { s, r, connection, lane } => {
+                self.frame_arrives(rules, s, r, connection, lane)
+            }
+            Step::Control { s, r, connection } => self.control_arrives(rules, s, r, connection),
             Step::Take { r } => self.take(rules, r),
             Step::Settle { r, last, fails } => self.end_job(rules, r, last, fails),
             Step::Heartbeat { r } => self.receivers[r].window.on_heartbeat(),
@@ -314,17 +317,17 @@ impl World {
     fn traffic_steps(&self, steps: &mut Vec<Step>) {
         for (s, sender) in self.senders.iter().enumerate().filter(|(_, sender)| sender.alive) {
             for (&lane, state) in &sender.lanes {
-                if state.has_frames_for(self.links[&(s, state.r)].sender_epoch) {
+                if state.has_frames_for(self.links[&(s, state.r)].sender_connection) {
                     steps.push(Step::Poll { s, lane, budget: usize::MAX });
                 }
             }
         }
         for (&(s, r), link) in &self.links {
             link.deliveries(s, r, self.senders[s].alive, steps);
-            if link.sender_epoch < link.newest && self.senders[s].alive {
+            if link.sender_connection < link.newest && self.senders[s].alive {
                 steps.push(Step::SenderMoves { s, r });
             }
-            if link.receiver_epoch < link.newest {
+            if link.receiver_connection < link.newest {
                 steps.push(Step::ReceiverMoves { s, r });
             }
             if !self.senders[s].alive && !link.sender_known_gone {
@@ -366,7 +369,8 @@ impl World {
         let faults = &self.faults;
         for (&(s, r), link) in &self.links {
             // A connection that neither side is in yet is empty, so there is no point in breaking it.
-            let known = link.sender_epoch == link.newest || link.receiver_epoch == link.newest;
+            let known =
+                link.sender_connection == link.newest || link.receiver_connection == link.newest;
             if faults.cuts > 0 && known && self.senders[s].alive {
                 steps.push(Step::Cut { s, r });
             }
@@ -380,7 +384,7 @@ impl World {
                 if faults.stops > 0 && state.out.is_open() {
                     steps.push(Step::Stop { s, lane });
                 }
-                if faults.timeouts > 0 && !state.stub && link.sender_epoch < link.newest {
+                if faults.timeouts > 0 && !state.stub && link.sender_connection < link.newest {
                     steps.push(Step::TimeOut { s, lane });
                 }
             }

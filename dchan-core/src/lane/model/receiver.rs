@@ -8,12 +8,13 @@ use bytes::Bytes;
 
 use super::{
     super::{AccountId, Arrival, ArrivalBody, ChunkOutcome, Inbound, LaneFault, Volume, Window},
-    Epoch, Faults, Mutation, Rules, Step, World,
+    Faults, Mutation, Rules, Step, World,
     sender::{MAX_MESSAGE_BYTES, read},
     worker::{CONTROL, Work},
 };
 use crate::{
     LaneId,
+    id::ConnectionNumber,
     wire::{Attach, Closed, Control, Credit, Flags, LaneFrame, Notice, Resumed, Skipped},
 };
 
@@ -114,23 +115,23 @@ impl World {
         rules: &Rules,
         s: usize,
         r: usize,
-        epoch: Epoch,
+        connection: ConnectionNumber,
         lane: u64,
     ) {
         let link = self.link(s, r);
-        let payload = link.pop_frame(epoch, lane).unwrap();
+        let payload = link.pop_frame(connection, lane).unwrap();
         if lane == CONTROL {
             return self.heard_arrives(s, r, payload);
         }
-        let fenced = rules.mutation != Mutation::NoEpochFence;
-        let epoch = if fenced { epoch } else { link.receiver_epoch };
-        let current = epoch == link.receiver_epoch;
+        let fenced = rules.mutation != Mutation::NoConnectionFence;
+        let connection = if fenced { connection } else { link.receiver_connection };
+        let current = connection == link.receiver_connection;
         let frame = LaneFrame::decode(payload).unwrap();
         let copy = frame.clone();
         let key = (s, lane);
         let done = match frame {
             LaneFrame::Attach(attach) if current => {
-                self.attach(r, key, epoch, &attach);
+                self.attach(r, key, connection, &attach);
                 Ok(())
             }
             LaneFrame::Attach(_) => Ok(()),
@@ -138,7 +139,7 @@ impl World {
                 self.receivers[r].tombstones.remove(&key);
                 Ok(())
             }
-            frame => self.receivers[r].frame(key, epoch, frame),
+            frame => self.receivers[r].frame(key, connection, frame),
         };
         if let Err(fault) = done {
             let told: String = format!("{copy:?}").chars().take(200).collect();
@@ -147,7 +148,7 @@ impl World {
         self.close_if_done(r, key);
     }
 
-    fn attach(&mut self, r: usize, key: Key, epoch: Epoch, attach: &Attach) {
+    fn attach(&mut self, r: usize, key: Key, connection: ConnectionNumber, attach: &Attach) {
         let (id, receiver) = (LaneId(key.1), &mut self.receivers[r]);
         let mine = attach.receiver.boot.0 == receiver.boot;
         if let Some((settled, skipped)) = receiver.tombstones.get(&key) {
@@ -170,7 +171,7 @@ impl World {
             receiver.most_lanes = receiver.most_lanes.max(receiver.lanes.len() as u64);
         }
         let lane = receiver.lanes.get_mut(&key).unwrap();
-        if lane.abandoned || !lane.inbound.attach(epoch, attach.settled) {
+        if lane.abandoned || !lane.inbound.attach(connection, attach.settled) {
             return;
         }
         let Some(account) = lane.account else {
@@ -339,7 +340,12 @@ impl World {
 }
 
 impl Receiver {
-    fn frame(&mut self, key: Key, epoch: Epoch, frame: LaneFrame) -> Result<(), LaneFault> {
+    fn frame(
+        &mut self,
+        key: Key,
+        connection: ConnectionNumber,
+        frame: LaneFrame,
+    ) -> Result<(), LaneFault> {
         let Some(lane) = self.lanes.get_mut(&key) else {
             return Ok(());
         };
@@ -347,14 +353,16 @@ impl Receiver {
         let admit = |volume| account.map_or(Ok(()), |account| window.on_received(account, volume));
         match frame {
             LaneFrame::Data(header, records) => {
-                if let Some((arrival, _)) = lane.inbound.on_data(epoch, &header, records, admit)? {
+                if let Some((arrival, _)) =
+                    lane.inbound.on_data(connection, &header, records, admit)?
+                {
                     self.deliver(key, arrival);
                 }
             }
             LaneFrame::Chunk(header, chunk) => {
                 let total = chunk.total;
                 let outcome =
-                    lane.inbound.on_chunk(epoch, &header, chunk, MAX_MESSAGE_BYTES, admit)?;
+                    lane.inbound.on_chunk(connection, &header, chunk, MAX_MESSAGE_BYTES, admit)?;
                 match (outcome, account) {
                     (ChunkOutcome::Completed(arrival), _) => self.deliver(key, arrival),
                     (ChunkOutcome::Stored, Some(account)) => {
@@ -363,7 +371,7 @@ impl Receiver {
                     _ => {}
                 }
             }
-            LaneFrame::Want(want) if lane.inbound.is_attached(epoch) => {
+            LaneFrame::Want(want) if lane.inbound.is_attached(connection) => {
                 if let Some(account) = lane.account {
                     self.window.on_want(account, &want)?;
                 }
@@ -373,7 +381,7 @@ impl Receiver {
                     self.window.on_blocked_by_permits(account, limit);
                 }
             }
-            LaneFrame::Fin => lane.inbound.on_fin(epoch),
+            LaneFrame::Fin => lane.inbound.on_fin(connection),
             _ => {}
         }
         Ok(())

@@ -224,7 +224,7 @@ fn workers_that_end_at_any_step_lose_no_job() {
 #[test]
 fn without_the_fence_a_stale_frame_does_harm() {
     let faults = Faults { cuts: 1, ..Faults::default() };
-    breaks(&Rules { faults, ..Rules::new(2) }, Mutation::NoEpochFence);
+    breaks(&Rules { faults, ..Rules::new(2) }, Mutation::NoConnectionFence);
 }
 
 #[test]

@@ -11,10 +11,11 @@ use bytes::Bytes;
 
 use super::{
     super::{Encoding, Ledger, Message, Meta, Outbound, ReceiptCell},
-    Epoch, Kind, Mutation, Rules, World,
+    Kind, Mutation, Rules, World,
 };
 use crate::{
     Boot, FrameBatch, LaneId, Namespace, ReceiverId,
+    id::ConnectionNumber,
     wire::{Attach, Control, Flags, LaneFrame},
 };
 
@@ -46,10 +47,10 @@ pub(super) struct Lane {
     pub(super) sent: u64,
     /// How many messages have left the lane because its receiver could not decode them.
     unreadable: u64,
-    pub(super) permits: Vec<Epoch>,
+    pub(super) permits: Vec<ConnectionNumber>,
     /// The lane was given up, and the receiving node does not know that yet.
     pub(super) stub: bool,
-    stub_said: Epoch,
+    stub_said: ConnectionNumber,
     /// The lane has returned messages: older ones must not follow.
     gave_back: bool,
 }
@@ -64,11 +65,11 @@ pub(super) struct Stray {
 }
 
 impl Lane {
-    pub(super) fn has_frames_for(&self, epoch: Epoch) -> bool {
+    pub(super) fn has_frames_for(&self, connection: ConnectionNumber) -> bool {
         if self.stub {
-            self.stub_said < epoch
+            self.stub_said < connection
         } else {
-            self.out.has_frames_for(epoch)
+            self.out.has_frames_for(connection)
         }
     }
 }
@@ -186,10 +187,10 @@ impl World {
     /// Sends a message with a permit. If the lane has ended, the permit is only dropped, while a router would use
     /// another lane.
     pub(super) fn spend(&mut self, rules: &Rules, s: usize, lane: u64) {
-        let epoch = self.senders[s].lanes.get_mut(&lane).unwrap().permits.pop().unwrap();
+        let connection = self.senders[s].lanes.get_mut(&lane).unwrap().permits.pop().unwrap();
         let waits = self.senders[s].waits(rules);
         let state = self.senders[s].lanes.get_mut(&lane).unwrap();
-        state.out.unreserve(epoch);
+        state.out.unreserve(connection);
         if waits && state.out.is_open() {
             self.send(rules, s, lane);
         }
@@ -197,8 +198,8 @@ impl World {
 
     pub(super) fn drop_permit(&mut self, s: usize, lane: u64) {
         let state = self.senders[s].lanes.get_mut(&lane).unwrap();
-        let epoch = state.permits.remove(0);
-        state.out.unreserve(epoch);
+        let connection = state.permits.remove(0);
+        state.out.unreserve(connection);
     }
 
     pub(super) fn poll(&mut self, s: usize, lane: u64, budget: usize) {
@@ -208,7 +209,7 @@ impl World {
             return state.poll_stub(lane, link);
         }
         let mut batch = FrameBatch::new();
-        state.out.poll(link.sender_epoch, &mut batch, budget);
+        state.out.poll(link.sender_connection, &mut batch, budget);
         while let Some(frame) = batch.pop() {
             let decoded = LaneFrame::decode(frame.payload.clone()).unwrap();
             // The model's receivers decode nothing, so the types of messages would only multiply its states.
@@ -226,7 +227,7 @@ impl World {
 
     pub(super) fn sender_moves(&mut self, rules: &Rules, s: usize, r: usize) {
         let link = self.link(s, r);
-        link.sender_epoch = link.newest;
+        link.sender_connection = link.newest;
         let boot = self.receivers[r].boot;
         let lanes: Vec<u64> = self.senders[s].lanes.keys().copied().collect();
         for lane in lanes {
@@ -242,32 +243,37 @@ impl World {
         }
     }
 
-    pub(super) fn control_arrives(&mut self, rules: &Rules, s: usize, r: usize, epoch: Epoch) {
+    pub(super) fn control_arrives(
+        &mut self,
+        rules: &Rules,
+        s: usize,
+        r: usize,
+        connection: ConnectionNumber,
+    ) {
         let link = self.link(s, r);
-        let control = link.pop_control(epoch).unwrap();
-        let fenced = rules.mutation != Mutation::NoEpochFence;
-        let epoch = if fenced { epoch } else { link.sender_epoch };
+        let control = link.pop_control(connection).unwrap();
+        let fenced = rules.mutation != Mutation::NoConnectionFence;
+        let connection = if fenced { connection } else { link.sender_connection };
         let waiting = u64::from(self.senders[s].waits(rules));
         let lanes = &mut self.senders[s].lanes;
         let done = match &control {
-            Control::Resumed(resumed) => {
-                self.acknowledge(s, resumed.credit.lane.0, |out| out.on_resumed(epoch, resumed))
-            }
+            Control::Resumed(resumed) => self
+                .acknowledge(s, resumed.credit.lane.0, |out| out.on_resumed(connection, resumed)),
             Control::Credit(credit) => {
-                self.acknowledge(s, credit.lane.0, |out| out.on_credit(epoch, credit))
+                self.acknowledge(s, credit.lane.0, |out| out.on_credit(connection, credit))
             }
             Control::Reclaim(id) => {
                 if let Some(Lane { out, .. }) = lanes.get_mut(&id.0) {
                     if out.leads_to_worker() {
-                        out.on_reclaim_from_worker(epoch, waiting);
+                        out.on_reclaim_from_worker(connection, waiting);
                     } else {
-                        out.on_reclaim(epoch);
+                        out.on_reclaim(connection);
                     }
                 }
                 Ok(())
             }
             Control::Report(report) => {
-                self.report_arrives(s, r, epoch, report);
+                self.report_arrives(s, r, connection, report);
                 Ok(())
             }
             Control::Stop(id) => {
@@ -303,7 +309,7 @@ impl Sender {
             unreadable: 0,
             permits,
             stub: false,
-            stub_said: 0,
+            stub_said: ConnectionNumber::NONE,
             gave_back: false,
         };
         self.lanes.insert(id, lane);
@@ -312,7 +318,7 @@ impl Sender {
 
 impl Lane {
     fn poll_stub(&mut self, lane: u64, link: &mut super::link::Link) {
-        self.stub_said = link.sender_epoch;
+        self.stub_said = link.sender_connection;
         let attach = Attach {
             namespace: self.out.namespace.clone(),
             receiver: self.out.receiver,

@@ -2,12 +2,13 @@
 
 use super::{
     super::{Reports, Volume},
-    Epoch, Rules, World,
+    Rules, World,
     receiver::{Entry, Key},
 };
 use crate::{
     LaneId,
     base::retry::Failure,
+    id::ConnectionNumber,
     wire::{Control, Flags, NackReason, Report, ReportAck},
 };
 
@@ -60,13 +61,19 @@ impl World {
     }
 
     /// A sending node handles a report.
-    pub(super) fn report_arrives(&mut self, s: usize, r: usize, epoch: Epoch, report: &Report) {
+    pub(super) fn report_arrives(
+        &mut self,
+        s: usize,
+        r: usize,
+        connection: ConnectionNumber,
+        report: &Report,
+    ) {
         let (lane, number) = (report.lane.0, report.number);
         let Some(state) = self.senders[s].lanes.get_mut(&lane).filter(|lane| !lane.stub) else {
             return self.say_heard(s, r, ReportAck { lane: LaneId(lane), number, counted: false });
         };
         let mut nacked = Vec::new();
-        match state.out.on_report(epoch, report, &mut nacked) {
+        match state.out.on_report(connection, report, &mut nacked) {
             Ok(true) if number > 0 => {
                 self.say_heard(s, r, ReportAck { lane: LaneId(lane), number, counted: true });
             }

@@ -7,7 +7,7 @@
 //! lane then *returns* it in a `Want` frame, which lowers the limit.
 
 use super::{Outbound, Phase};
-use crate::lane::{Epoch, Volume};
+use crate::{id::ConnectionNumber, lane::Volume};
 
 /// The credit in the current connection, counted from the lane's beginning (protocol rule 13).
 #[derive(Debug, Default)]
@@ -112,17 +112,17 @@ impl Outbound {
 
     /// Reserves one message of credit for a permit. Returns the connection that the credit belongs to. The caller has
     /// checked that there is [`credit`](Self::credit).
-    pub(crate) fn reserve(&mut self) -> Epoch {
+    pub(crate) fn reserve(&mut self) -> ConnectionNumber {
         self.limits.reserved += 1;
-        self.epoch
+        self.connection
     }
 
-    /// Releases the credit of a permit that is dropped or about to be used. `epoch` is the connection that the credit
+    /// Releases the credit of a permit that is dropped or about to be used. `connection` is the one that the credit
     /// belongs to. Returns whether the lane has a `Want` to send: credit that the receiver has reclaimed is returned
     /// after the last permit.
-    pub(crate) fn unreserve(&mut self, epoch: Epoch) -> bool {
+    pub(crate) fn unreserve(&mut self, connection: ConnectionNumber) -> bool {
         // Credit ends with its connection, so an older permit has nothing to release.
-        if epoch != self.epoch || self.limits.reserved == 0 {
+        if connection != self.connection || self.limits.reserved == 0 {
             return false;
         }
 

@@ -1,12 +1,13 @@
 //! Handles the receiver's feedback on a lane: the resume position, acknowledgements and new credit.
 //!
-//! `epoch` is the number of the connection on which the feedback has come. Limits of credit count from the lane's
-//! beginning. Sent frames are *retained* until they are acknowledged, so that they can be sent again. *Skipped*
-//! messages are those that the receiver could not decode. They leave the lane, because another receiver may.
+//! Limits of credit count from the lane's beginning. Sent frames are *retained* until they are acknowledged, so that
+//! they can be sent again. *Skipped* messages are those that the receiver could not decode. They leave the lane,
+//! because another receiver may.
 
 use super::{Limits, Outbound, Phase};
 use crate::{
-    lane::{Epoch, LEAST_CREDIT, LaneFault, Outcome, Returned, Volume},
+    id::ConnectionNumber,
+    lane::{LEAST_CREDIT, LaneFault, Outcome, Returned, Volume},
     wire::{self, Skipped},
 };
 
@@ -19,10 +20,10 @@ impl Outbound {
     /// (protocol rule 10). An answer from another connection is ignored. Returns the skipped messages.
     pub(crate) fn on_resumed(
         &mut self,
-        epoch: Epoch,
+        connection: ConnectionNumber,
         resumed: &wire::Resumed,
     ) -> Result<Vec<Returned>, LaneFault> {
-        if epoch != self.epoch || self.phase != Phase::Attaching {
+        if connection != self.connection || self.phase != Phase::Attaching {
             return Ok(Vec::new());
         }
 
@@ -51,7 +52,7 @@ impl Outbound {
 
         self.phase = Phase::Attached;
         self.unsent.largest = Some(resumed.largest);
-        let unreadable = self.on_credit(epoch, &resumed.credit)?;
+        let unreadable = self.on_credit(connection, &resumed.credit)?;
 
         // A task still waits for a flush, and the `Want` that requested it may have been lost with the last connection.
         if self.settled < self.signals.flush_below {
@@ -64,10 +65,10 @@ impl Outbound {
     /// skipped messages.
     pub(crate) fn on_credit(
         &mut self,
-        epoch: Epoch,
+        connection: ConnectionNumber,
         credit: &wire::Credit,
     ) -> Result<Vec<Returned>, LaneFault> {
-        if !self.is_attached_to(epoch) {
+        if !self.is_attached_to(connection) {
             return Ok(Vec::new());
         }
 
@@ -130,10 +131,10 @@ impl Outbound {
 
     /// Handles `Reclaim`, by which the receiver asks for unused credit: gives that up at once, and tells the receiver
     /// with the next `Want`. Credit that permits hold follows after the last permit. Returns `false`, and changes
-    /// nothing, if the lane is not in connection `epoch` or has sent `Fin`.
-    pub(crate) fn on_reclaim(&mut self, epoch: Epoch) -> bool {
+    /// nothing, if the lane is not in `connection` or has sent `Fin`.
+    pub(crate) fn on_reclaim(&mut self, connection: ConnectionNumber) -> bool {
         // After `Fin` all unused credit of the lane is free at the receiver anyway.
-        if !self.is_attached_to(epoch) || self.signals.fin_sent {
+        if !self.is_attached_to(connection) || self.signals.fin_sent {
             return false;
         }
 

@@ -20,7 +20,8 @@ use rangemap::RangeSet;
 
 use super::{Outbound, Phase};
 use crate::{
-    lane::{Epoch, LaneFault, Message, Outcome, Returned, send_buffer::SentFrame},
+    id::ConnectionNumber,
+    lane::{LaneFault, Message, Outcome, Returned, send_buffer::SentFrame},
     wire::{Closed, NackReason, Report},
 };
 
@@ -183,11 +184,11 @@ impl Outbound {
     /// `false` for a report from another connection, which the worker will repeat.
     pub(crate) fn on_report(
         &mut self,
-        epoch: Epoch,
+        connection: ConnectionNumber,
         report: &Report,
         nacked: &mut Vec<Returned>,
     ) -> Result<bool, LaneFault> {
-        if !self.is_attached_to(epoch) {
+        if !self.is_attached_to(connection) {
             return Ok(false);
         }
         // A worker acknowledges the arrival of a job before it reports the outcome.
@@ -340,12 +341,16 @@ impl Outbound {
     /// about to use (protocol rule 27). `waiting` is the number of this node's messages that wait for a slot; the slots
     /// kept for them are returned once [no message is waiting](Self::return_unneeded_slots). The result is whether the
     /// lane has a `Want` to send.
-    pub(crate) fn on_reclaim_from_worker(&mut self, epoch: Epoch, waiting: u64) -> bool {
+    pub(crate) fn on_reclaim_from_worker(
+        &mut self,
+        connection: ConnectionNumber,
+        waiting: u64,
+    ) -> bool {
         // `on_reclaim` leaves the credit of permits in the lane, so the slots to keep count as permits during that
         // call.
         let kept = self.credit().min(waiting);
         self.limits.reserved += kept;
-        let has_want = self.on_reclaim(epoch);
+        let has_want = self.on_reclaim(connection);
         self.limits.reserved -= kept;
         if !has_want {
             return false;
@@ -375,7 +380,7 @@ impl Outbound {
         };
         if jobs.slot_return_due {
             jobs.slot_return_due = false;
-            return self.on_reclaim_from_worker(self.epoch, 0);
+            return self.on_reclaim_from_worker(self.connection, 0);
         }
 
         // The lane is still waiting for a slot that no message would use.
@@ -392,10 +397,10 @@ impl Outbound {
     /// Returns the jobs whose completion counts, or `None` if the lane is not resumed in this connection yet.
     pub(crate) fn on_late_done(
         &mut self,
-        epoch: Epoch,
+        connection: ConnectionNumber,
         numbers: &BTreeSet<u64>,
     ) -> Option<BTreeSet<u64>> {
-        if self.is_attached_to(epoch) {
+        if self.is_attached_to(connection) {
             return Some(self.settle_late(numbers));
         }
 

@@ -3,29 +3,30 @@
 //! The writer of the connection polls the lane. On each connection, the lane sends `Attach`, and waits for the answer.
 //! Then it sends its messages as far as its credit goes, a `Want` to request or return credit, and `Fin` when it stops.
 //!
-//! `epoch` is the number of the connection; any above `newest` is new to the lane. The *front* is the oldest unsent
-//! frame. A *large* message has one frame for each *chunk*. A *shared* frame has broadcasts that were encoded once for
-//! all lanes. Their bytes may reach the receiving node through relays, so the `Carrier` decides whether the frame has
-//! the bytes, only refers to them, or must wait for them to arrive.
+//! A connection whose number is above `newest` is new to the lane. The *front* is the oldest unsent frame. A *large*
+//! message has one frame for each *chunk*. A *shared* frame has broadcasts that were encoded once for all lanes. Their
+//! bytes may reach the receiving node through relays, so the `Carrier` decides whether the frame has the bytes, only
+//! refers to them, or must wait for them to arrive.
 
 use super::{Limits, Outbound, PendingSignals, Phase};
 use crate::{
     Frame, FrameBatch,
-    lane::{Carrier, Epoch, Volume},
+    id::ConnectionNumber,
+    lane::{Carrier, Volume},
     wire::{Attach, CHUNK, DataHeader, LaneFrame, Notice, Want},
 };
 
 impl Outbound {
-    /// Whether the lane has frames to send in connection `epoch`.
-    pub(crate) fn has_frames_for(&self, epoch: Epoch) -> bool {
+    /// Whether the lane has frames to send in `connection`.
+    pub(crate) fn has_frames_for(&self, connection: ConnectionNumber) -> bool {
         if self.has_ended() {
             return false;
         }
-        if epoch > self.newest {
+        if connection > self.newest {
             // In a new connection the only frame is `Attach`, which an idle lane does not send.
             return self.unsettled() > 0 || self.signals.wanting || self.signals.stopping;
         }
-        if !self.is_attached_to(epoch) {
+        if !self.is_attached_to(connection) {
             return false;
         }
 
@@ -38,12 +39,12 @@ impl Outbound {
         self.is_fin_due()
     }
 
-    /// Appends frames for connection `epoch` to `out` until it holds `budget` bytes. Their messages count as sent. In a
-    /// new connection this is only `Attach`, and nothing more until that is answered. Returns whether more could be
-    /// sent now. `carrier` decides how shared broadcasts are sent.
+    /// Appends frames for `connection` to `out` until it holds `budget` bytes. Their messages count as sent. In a new
+    /// connection this is only `Attach`, and nothing more until that is answered. Returns whether more could be sent
+    /// now. `carrier` decides how shared broadcasts are sent.
     pub(crate) fn poll_with(
         &mut self,
-        epoch: Epoch,
+        connection: ConnectionNumber,
         out: &mut FrameBatch,
         budget: usize,
         carrier: &mut dyn Carrier,
@@ -51,17 +52,17 @@ impl Outbound {
         if self.has_ended() {
             return false;
         }
-        if epoch > self.newest {
-            self.attach(epoch, out);
+        if connection > self.newest {
+            self.attach(connection, out);
             return false;
         }
-        if !self.is_attached_to(epoch) {
+        if !self.is_attached_to(connection) {
             return false;
         }
 
         // The last permit is gone, so the lane can complete its answer to an earlier `Reclaim`.
         if self.has_credit_to_return() {
-            self.on_reclaim(epoch);
+            self.on_reclaim(connection);
         }
 
         while out.bytes() < budget && !self.signals.blocked && self.has_messages_to_send() {
@@ -94,8 +95,13 @@ impl Outbound {
 
     /// As [`poll_with`](Self::poll_with), for a lane whose frames always have their bytes.
     #[cfg(any(test, feature = "fuzzing"))]
-    pub(crate) fn poll(&mut self, epoch: Epoch, out: &mut FrameBatch, budget: usize) -> bool {
-        self.poll_with(epoch, out, budget, &mut crate::lane::shared::Direct)
+    pub(crate) fn poll(
+        &mut self,
+        connection: ConnectionNumber,
+        out: &mut FrameBatch,
+        budget: usize,
+    ) -> bool {
+        self.poll_with(connection, out, budget, &mut crate::lane::shared::Direct)
     }
 
     /// Unblocks a lane that its [`Carrier`] has told to wait. The next poll asks the carrier again.
@@ -114,13 +120,13 @@ impl Outbound {
         self.signals.stopping && !self.signals.fin_sent
     }
 
-    /// Moves the lane to connection `epoch`, and appends `Attach` to `out`. This is one step, so that nothing of an
-    /// older connection counts afterwards (protocol rule 11).
-    fn attach(&mut self, epoch: Epoch, out: &mut FrameBatch) {
+    /// Moves the lane to `connection`, and appends `Attach` to `out`. This is one step, so that nothing of an older
+    /// connection counts afterwards (protocol rule 11).
+    fn attach(&mut self, connection: ConnectionNumber, out: &mut FrameBatch) {
         self.detach();
         self.resumes = self.was_announced();
-        self.epoch = epoch;
-        self.newest = epoch;
+        self.connection = connection;
+        self.newest = connection;
         self.phase = Phase::Attaching;
 
         let attach = Attach {
@@ -138,7 +144,7 @@ impl Outbound {
     pub(crate) fn detach(&mut self) {
         if self.phase != Phase::Ended {
             self.phase = Phase::Detached;
-            self.epoch = 0;
+            self.connection = ConnectionNumber::NONE;
         }
         self.limits = Limits::default();
 

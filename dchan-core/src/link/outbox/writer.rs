@@ -184,7 +184,7 @@ impl Outbox {
             drop(queues);
             let turn_start = batch.bytes();
             let turn_end = lanes_end.min(turn_start + turn.budget);
-            let polled = turn.lane.poll(self.epoch, batch, turn_end);
+            let polled = turn.lane.poll(self.connection, batch, turn_end);
             messages += polled.messages;
             self.backpressure.note(polled.unsent_before, polled.unsent_after);
 
@@ -228,7 +228,7 @@ mod tests {
     use super::*;
     use crate::{
         Frame, LaneId,
-        lane::Epoch,
+        id::ConnectionNumber,
         link::{
             flow::FRAME,
             outbox::{Polled, ReadyLane},
@@ -239,7 +239,8 @@ mod tests {
     /// How many lanes' credit the writer takes at a time, while receivers add it one by one. `frames`: the size of the
     /// last batch from the peer.
     async fn taken(frames: usize, owes: u64) -> Vec<usize> {
-        let (outbox, taken) = (Rc::new(Outbox::new(1, 1 << 20)), Rc::new(RefCell::new(Vec::new())));
+        let (outbox, taken) =
+            (Rc::new(Outbox::new(ConnectionNumber(1), 1 << 20)), Rc::new(RefCell::new(Vec::new())));
         let writing = async |outbox: Rc<Outbox>, taken: Rc<RefCell<Vec<usize>>>| {
             let mut control_queue = ControlQueue::default();
             loop {
@@ -285,7 +286,7 @@ mod tests {
 
     #[tokio::test]
     async fn credit_does_not_wait_if_there_is_something_to_send() {
-        let outbox = Outbox::new(1, 1 << 20);
+        let outbox = Outbox::new(ConnectionNumber(1), 1 << 20);
         outbox.on_frames_received(2);
         outbox.send_credit(LaneId(1));
         outbox.control(Control::Bye);
@@ -294,7 +295,8 @@ mod tests {
 
     #[tokio::test]
     async fn who_has_much_to_say_of_lanes_when_a_connection_begins_is_not_cut_off() {
-        let (outbox, many) = (Outbox::new(1, 1 << 20), super::super::MAX_QUEUED_FRAMES);
+        let (outbox, many) =
+            (Outbox::new(ConnectionNumber(1), 1 << 20), super::super::MAX_QUEUED_FRAMES);
         let word = || Frame::new(LaneId::FIRST, vec![0].into());
         outbox.begin(vec![Control::Bye; many], (0..2 * many).map(|_| word()).collect());
         outbox.frames((0..many).map(|_| word()));
@@ -307,7 +309,7 @@ mod tests {
     struct Bulk;
 
     impl ReadyLane for Bulk {
-        fn poll(&self, _: Epoch, batch: &mut FrameBatch, budget: usize) -> Polled {
+        fn poll(&self, _: ConnectionNumber, batch: &mut FrameBatch, budget: usize) -> Polled {
             while batch.bytes() < budget {
                 batch.push(Frame::new(LaneId::FIRST, vec![0; 60 << 10].into()));
             }
@@ -322,7 +324,7 @@ mod tests {
         for (millis, expected) in
             [(1000, 1..FRAME), (1, BATCH_BYTES as u64..2 * BATCH_BYTES as u64)]
         {
-            let (outbox, lane) = (Outbox::new(1, 1 << 20), Arc::new(Bulk));
+            let (outbox, lane) = (Outbox::new(ConnectionNumber(1), 1 << 20), Arc::new(Bulk));
             outbox.queues.lock().ready.push(lane);
             let (mut total, mut most) = (0, 0);
             for _ in 0..10 {
@@ -343,7 +345,7 @@ mod tests {
     async fn as_much_may_wait_as_leaves_in_a_tenth_of_a_second() {
         const LINK: u64 = 1 << 20;
         for (bytes_a_ms, expected) in [(16, 4 * LINK), (80 << 10, 8 << 20), (1 << 20, 16 * LINK)] {
-            let outbox = Outbox::new(1, LINK);
+            let outbox = Outbox::new(ConnectionNumber(1), LINK);
             let (mut batch, mut total) = (FrameBatch::new(), 0);
             assert_eq!(outbox.backpressure.limit(), 4 * LINK, "nothing is known");
             for _ in 0..100 {

@@ -116,7 +116,7 @@ async fn the_receiver_of_an_idle_lane_answers_again_in_a_new_connection() {
     let mut links = b.inner().peers.peer(a.id(), None).watch_up();
     let before = *links.borrow();
     network.cut(a.addr(), b.addr());
-    links.wait_for(|epoch| *epoch > before).await.unwrap();
+    links.wait_for(|number| *number > before).await.unwrap();
     timeout(SOON, idle.wait_for_receivers(1)).await.expect("an answer").unwrap();
 }
 

@@ -19,7 +19,7 @@ use crate::node::{
 };
 use crate::{
     Change, Client, Faults, Founder, Job, Listener, MemoryNetwork, Receiver, RecvError, Sender,
-    StaticMembership, TransportError, Version, Worker,
+    StaticMembership, TransportError, Version, Worker, id::ConnectionNumber,
 };
 
 /// A transport that cannot dial one address, as a firewall blocks it.
@@ -568,7 +568,7 @@ async fn a_receiver_hears_of_a_lane_that_was_given_up_however_often_the_connecti
     network.set_faults_between(a.addr(), b.addr(), faults);
     network.heal(a.addr(), b.addr());
     let mut up = b.inner().peers.peer(a.id(), None).watch_up();
-    up.wait_for(|up| *up != 0).await.unwrap();
+    up.wait_for(|up| *up != ConnectionNumber::NONE).await.unwrap();
     // What is said of the lane is on its way.
     network.cut(a.addr(), b.addr());
     network.set_faults_between(a.addr(), b.addr(), Faults::default());

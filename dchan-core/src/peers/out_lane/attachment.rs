@@ -11,7 +11,7 @@ use std::sync::{Arc, Weak};
 use super::StreamPart;
 use crate::{
     Frame, FrameBatch, LaneId, Version,
-    lane::Epoch,
+    id::ConnectionNumber,
     link::{Backpressure, Outbox, ReadyLane},
     peers::shared::ViewSync,
     wire::{LaneFrame, Notice},
@@ -21,8 +21,8 @@ use crate::{
 #[derive(Debug, Default)]
 #[repr(C)]
 pub(super) struct Attachment {
-    /// The number of the connection. 0 if there is none.
-    pub(super) epoch: Epoch,
+    /// The number of the connection, if there is one.
+    pub(super) connection: ConnectionNumber,
     /// The lane has frames to send, and is in the queue of the outbox.
     pub(super) queued: bool,
     /// The peer has been silent for `times.suspect`: the lane accepts no new messages.
@@ -49,7 +49,7 @@ impl Attachment {
     pub(super) fn at(outbox: &Arc<Outbox>) -> Self {
         let backpressure = Some(outbox.backpressure());
         Self {
-            epoch: outbox.epoch,
+            connection: outbox.connection,
             outbox: Arc::downgrade(outbox),
             backpressure,
             ..Self::default()

@@ -9,7 +9,7 @@ use super::{Attachment, Missing, OutLane, OutLaneState, TakeBack};
 use crate::{
     FrameBatch,
     budget::{BudgetWaiter, MemoryReservation},
-    lane::Epoch,
+    id::ConnectionNumber,
     link::{Outbox, Polled, ReadyLane},
     peers::stop_lane,
     wire::ReceiverKind,
@@ -59,11 +59,15 @@ impl OutLane {
         self.notify_changed();
     }
 
-    /// Suspends the lane while the peer is silent in the connection `epoch`, or resumes it. A lane that is attached to
-    /// a newer connection stays as it is.
-    pub(in crate::peers) fn suspend(self: &Arc<Self>, epoch: Epoch, suspended: bool) {
+    /// Suspends the lane while the peer is silent in `connection`, or resumes it. A lane that is attached to a newer
+    /// connection stays as it is.
+    pub(in crate::peers) fn suspend(
+        self: &Arc<Self>,
+        connection: ConnectionNumber,
+        suspended: bool,
+    ) {
         let mut state = self.lock_for_change();
-        if state.attachment.epoch == epoch {
+        if state.attachment.connection == connection {
             state.attachment.suspended = suspended;
         }
         drop(state);
@@ -104,11 +108,11 @@ impl BudgetWaiter for OutLane {
 }
 
 impl ReadyLane for OutLane {
-    fn poll(&self, epoch: Epoch, batch: &mut FrameBatch, budget: usize) -> Polled {
+    fn poll(&self, connection: ConnectionNumber, batch: &mut FrameBatch, budget: usize) -> Polled {
         let Some(mut state) = self.lock_unless_encoding() else {
             return Polled { more: true, is_busy: true, ..Polled::default() };
         };
-        if state.attachment.epoch != epoch {
+        if state.attachment.connection != connection {
             // The lane has left the connection whose writer is polling it.
             return Polled::default();
         }
@@ -131,8 +135,8 @@ impl ReadyLane for OutLane {
         // For shared broadcasts, the carrier decides whether a frame has the bytes or a reference to them.
         let sent_before = state.lane.sent();
         let OutLaneState { lane, source, me, .. } = &mut *state;
-        let mut carrier = source.as_ref().map(|source| source.carrier(self, me, epoch));
-        let more = lane.poll_with(epoch, batch, budget, &mut carrier);
+        let mut carrier = source.as_ref().map(|source| source.carrier(self, me, connection));
+        let more = lane.poll_with(connection, batch, budget, &mut carrier);
         drop(carrier);
 
         // Only bytes that the lane could send now count towards the connection's limit.

@@ -1,9 +1,8 @@
 //! The life of a peer's connections, in its order: a connection is established, served, and ends. If no other one
 //! follows in time, the lanes are given up. The last methods are for the shutdown of this node.
 //!
-//! An *epoch* is the number of a connection, counted from 1, and `up` has that of the current one, or 0. The *outbox*
-//! is a connection's send queue. To *give up* a lane is to end it without an answer from its other end: unsent and
-//! at-least-once messages return to their router, and the outcome of the others is unknown.
+//! The *outbox* is a connection's send queue. To *give up* a lane is to end it without an answer from its other end:
+//! unsent and at-least-once messages return to their router, and the outcome of the others is unknown.
 
 use std::sync::{Arc, atomic::Ordering};
 
@@ -14,8 +13,8 @@ use tracing::{Instrument, debug, info, warn};
 use super::{Heartbeats, LostJobs, Peer, Port, link::NewConnection, out_lanes::GivenUpLane};
 use crate::{
     Breach, Connection,
+    id::ConnectionNumber,
     inbox::LostSender,
-    lane::Epoch,
     link::{DisconnectReason, InlineTask, Outbox, Rank, Session, Side, welcome},
     log::ErrorChain,
     wire::{Hello, Refusal},
@@ -26,7 +25,7 @@ const MANY_CUTS: u32 = 5;
 
 /// An accepted connection that is ready to be served.
 pub(in crate::peers) struct Established {
-    epoch: Epoch,
+    connection: ConnectionNumber,
     outbox: Arc<Outbox>,
     cancel: CancellationToken,
 }
@@ -71,12 +70,12 @@ impl Peer {
     ) -> Result<Established, Refusal> {
         let _transition = self.transition_lock.lock();
         let mut state = self.state.lock();
-        let NewConnection { epoch, cancel, is_new_process, is_replacement } =
+        let NewConnection { connection, cancel, is_new_process, is_replacement } =
             state.link.establish(hello, rank, &self.shared.stopping)?;
         if path == Path::Relayed {
-            state.link.on_relayed(epoch);
+            state.link.on_relayed(connection);
         }
-        let outbox = Arc::new(Outbox::new(epoch, self.shared.config.limits.link));
+        let outbox = Arc::new(Outbox::new(connection, self.shared.config.limits.link));
 
         let had_failed_dial = state.dial.has_failed();
         state.dial.on_connected(&hello.addr);
@@ -89,7 +88,7 @@ impl Peer {
         if is_new_process {
             state.detector.on_new_process();
             state.lost_jobs = LostJobs::default();
-            retired = self.incoming.lock().retire_epoch(epoch - 1);
+            retired = self.incoming.lock().retire_up_to(connection.previous());
         }
 
         // The failure detector trusts a closed port only if this node has been able to dial the process before.
@@ -115,22 +114,22 @@ impl Peer {
         // If the previous connection was replaced, `on_disconnected` will not clean up after it. So its incoming lanes
         // are detached here, and this node stops following the streams of broadcasts that began in it.
         self.detach_incoming();
-        self.drop_followers(epoch - 1);
+        self.drop_followers(connection.previous());
 
         self.reattach_lanes(&outbox);
-        self.up.send_replace(epoch);
+        self.up.send_replace(connection);
         self.publish();
 
         let by = if rank.dialler == self.id { "accepted" } else { "dialled" };
         self.counters.links.count(by);
         if is_replacement {
-            debug!(peer = %self.id, addr = %hello.addr, by, epoch, "connection replaced");
+            debug!(peer = %self.id, addr = %hello.addr, by, number = connection.0, "connection replaced");
         } else if let Some(held) = self.may_log(Self::LINK) {
             let suppressed = held.lines();
             info!(peer = %self.id, addr = %hello.addr, by, reborn = is_new_process, suppressed, "peer up");
         }
 
-        Ok(Established { epoch, outbox, cancel })
+        Ok(Established { connection, outbox, cancel })
     }
 
     /// Replaces the outbox, and fails the requests that were sent in the old connection. Both happen under the lock of
@@ -178,32 +177,32 @@ impl Peer {
     pub(in crate::peers) async fn serve(
         self: Arc<Self>,
         established: Established,
-        mut connection: Connection,
+        mut transport: Connection,
         role: Role,
     ) {
-        let Established { epoch, outbox, cancel } = established;
+        let Established { connection, outbox, cancel } = established;
         let times = self.shared.config.times;
-        let has_certificate = connection.identity.is_some();
+        let has_certificate = transport.identity.is_some();
         self.shared.has_certificates.fetch_or(has_certificate, Ordering::Relaxed);
 
         let side = match role {
             Role::Dialler => Side::Dialler,
             Role::Listener(mine) => {
-                let welcoming = timeout(times.handshake, welcome(&mut *connection.sink, &mine));
+                let welcoming = timeout(times.handshake, welcome(&mut *transport.sink, &mine));
                 let welcomed = cancel.run_until_cancelled(welcoming).await;
                 match welcomed {
                     Some(Ok(Ok(()))) => Side::Listener,
-                    Some(Ok(Err(error))) => return self.on_disconnected(epoch, &error.into()),
+                    Some(Ok(Err(error))) => return self.on_disconnected(connection, &error.into()),
                     Some(Err(_elapsed)) => {
-                        return self.on_disconnected(epoch, &DisconnectReason::Silent);
+                        return self.on_disconnected(connection, &DisconnectReason::Silent);
                     }
-                    None => return self.on_disconnected(epoch, &DisconnectReason::Superseded),
+                    None => return self.on_disconnected(connection, &DisconnectReason::Superseded),
                 }
             }
         };
 
         let session = Session {
-            epoch,
+            connection,
             outbox: outbox.clone(),
             endpoint: Arc::new(self.clone()),
             times,
@@ -211,7 +210,7 @@ impl Peer {
             activity: Arc::default(),
             counters: self.counters.clone(),
         };
-        let Connection { sink, stream, .. } = connection;
+        let Connection { sink, stream, .. } = transport;
 
         // Through the outbox, a sender of a single message can poll the writer on its own thread.
         let writing = session.clone().write(sink, side);
@@ -246,23 +245,27 @@ impl Peer {
         if !reader.is_finished() {
             let _ended = (&mut reader).await;
         }
-        self.on_disconnected(epoch, &cause);
+        self.on_disconnected(connection, &cause);
     }
 
-    /// Closes the connection `epoch` if it is still the current one. A new one is established if it is needed.
-    pub(in crate::peers) fn disconnect(&self, epoch: Epoch) {
+    /// Closes `connection` if it is still the current one. A new one is established if it is needed.
+    pub(in crate::peers) fn disconnect(&self, connection: ConnectionNumber) {
         let state = self.state.lock();
-        if state.link.epoch() == epoch {
+        if state.link.connection() == connection {
             state.link.close();
         }
     }
 
-    /// Handles the end of the connection `epoch`: detaches all lanes, and dials again if a connection is needed. If
-    /// none is established within `times.lane`, all lanes are given up. If a newer connection has replaced it, only
-    /// counts the end.
-    pub(super) fn on_disconnected(self: &Arc<Self>, epoch: Epoch, cause: &DisconnectReason) {
+    /// Handles the end of `connection`: detaches all lanes, and dials again if a connection is needed. If none is
+    /// established within `times.lane`, all lanes are given up. If a newer connection has replaced it, only counts the
+    /// end.
+    pub(super) fn on_disconnected(
+        self: &Arc<Self>,
+        connection: ConnectionNumber,
+        cause: &DisconnectReason,
+    ) {
         // After `Bye`, it makes no difference how the peer closes the connection.
-        let has_left = self.state.lock().link.had_bye_in(epoch) && cause.breach().is_none();
+        let has_left = self.state.lock().link.had_bye_in(connection) && cause.breach().is_none();
         let cause = if has_left { &DisconnectReason::Closed } else { cause };
         self.counters.cuts.count(cause.word());
         if let Some(kind) = cause.breach() {
@@ -271,7 +274,7 @@ impl Peer {
 
         let transition = self.transition_lock.lock();
         let mut state = self.state.lock();
-        if !state.link.is_connected_in(epoch) {
+        if !state.link.is_connected_in(connection) {
             return;
         }
         let now = Instant::now();
@@ -284,7 +287,7 @@ impl Peer {
         let lanes = state.outgoing.all();
         drop(state);
 
-        self.up.send_replace(0);
+        self.up.send_replace(ConnectionNumber::NONE);
         self.set_outbox(None);
         self.log_disconnected(cause, has_left);
         if cuts >= MANY_CUTS {
@@ -294,7 +297,7 @@ impl Peer {
             lane.on_disconnected();
         }
         self.detach_incoming();
-        self.drop_followers(epoch);
+        self.drop_followers(connection);
         self.publish();
         drop(transition);
 
@@ -304,7 +307,7 @@ impl Peer {
         if !self.shared.stopping.is_cancelled() {
             self.replace_lanes();
             self.dial_if_wanted();
-            self.spawn(self.clone().give_up_later(epoch));
+            self.spawn(self.clone().give_up_later(connection));
         }
         self.shared.may_forget_peer.notify_one();
     }
@@ -355,23 +358,24 @@ impl Peer {
         }
     }
 
-    /// Gives up all lanes from and to the peer if no connection is established within `times.lane` after the end of the
-    /// connection `epoch`.
-    async fn give_up_later(self: Arc<Self>, epoch: Epoch) {
+    /// Gives up all lanes from and to the peer if no connection is established within `times.lane` after the end of
+    /// `connection`.
+    async fn give_up_later(self: Arc<Self>, connection: ConnectionNumber) {
         let mut up = self.watch_up();
-        let reconnecting = timeout(self.shared.config.times.lane, up.wait_for(|up| *up != 0));
+        let reconnecting =
+            timeout(self.shared.config.times.lane, up.wait_for(|up| *up != ConnectionNumber::NONE));
         let reconnected = self.shared.stopping.run_until_cancelled(reconnecting).await;
         if let Some(Err(_elapsed)) = reconnected {
-            self.give_up_if_still_down(epoch);
+            self.give_up_if_still_down(connection);
         }
     }
 
-    /// Gives up all lanes from and to the peer, unless there was another connection after `epoch`.
-    fn give_up_if_still_down(&self, epoch: Epoch) {
+    /// Gives up all lanes from and to the peer, unless a later connection has followed `connection`.
+    fn give_up_if_still_down(&self, connection: ConnectionNumber) {
         // Held until everything is given up, so that a new connection does not attach lanes that are about to end.
         let _transition = self.transition_lock.lock();
         let mut state = self.state.lock();
-        if state.link.epoch() != epoch {
+        if state.link.connection() != connection {
             return;
         }
         state.link.is_given_up = true;
@@ -472,13 +476,13 @@ impl Peer {
     }
 
     /// Asks the writer to send everything, then `Bye`, and to close the connection. Nothing may be sent in it after
-    /// this. Returns the epoch of the connection, or 0 without one.
-    pub(crate) fn finish(&self) -> Epoch {
+    /// this. Returns the number of the connection.
+    pub(crate) fn finish(&self) -> ConnectionNumber {
         let Some(outbox) = self.outbox() else {
-            return 0;
+            return ConnectionNumber::NONE;
         };
         outbox.finish();
-        outbox.epoch
+        outbox.connection
     }
 }
 

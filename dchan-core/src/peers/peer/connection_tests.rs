@@ -43,7 +43,8 @@ async fn a_lane_that_was_not_found_is_replaced_though_the_connection_breaks() {
     let peer = a.inner().peers.peer(b.id(), None);
     let lane = peer.state.lock().outgoing.all()[0].id;
     let not_found = Control::NotFound(lane).encode(Vec::new()).into();
-    peer.on_frame(peer.epoch(), Frame::new(LaneId::CONTROL, not_found)).unwrap();
+    peer.on_frame(peer.connection(), Frame::new(LaneId::CONTROL, not_found))
+        .unwrap();
     // Before the next heartbeat, which would open another lane.
     network.cut(a.addr(), b.addr());
     timeout(SOON, sender.send(2)).await.expect("there is another lane").unwrap();
@@ -71,9 +72,9 @@ async fn an_older_process_that_comes_back_takes_no_lane_from_the_newer_one() {
         hello.boot = Boot(hello.boot.0 ^ 1);
         let old = peer.establish(&hello, Rank { attempt: 9, dialler: b.id() }).unwrap();
         if says_goodbye {
-            peer.on_bye(old.epoch);
+            peer.on_bye(old.connection);
         }
-        peer.on_disconnected(old.epoch, &DisconnectReason::Ended);
+        peer.on_disconnected(old.connection, &DisconnectReason::Ended);
         network.heal(a.addr(), b.addr());
         timeout(SOON, sender.send(2)).await.expect("there is a lane").unwrap();
         assert_eq!(timeout(SOON, receiver.recv()).await.unwrap(), Ok(Some(2)));
@@ -95,13 +96,16 @@ async fn a_peer_that_shuts_down_in_good_order_has_closed_the_connection() {
         let peer = a.inner().peers.peer(b.id(), None);
         if breaks {
             let bye = Frame::new(LaneId::CONTROL, Control::Bye.encode(Vec::new()).into());
-            peer.on_frame(peer.epoch(), bye).unwrap();
+            peer.on_frame(peer.connection(), bye).unwrap();
             network.cut(a.addr(), b.addr());
         }
         drop(receiver);
         b.shutdown().await.unwrap();
         let mut up = peer.watch_up();
-        timeout(SOON, up.wait_for(|up| *up == 0)).await.unwrap().unwrap();
+        timeout(SOON, up.wait_for(|up| *up == ConnectionNumber::NONE))
+            .await
+            .unwrap()
+            .unwrap();
         let cuts = peer.metrics().cuts;
         assert_eq!(cuts.keys().copied().collect::<Vec<_>>(), ["closed"], "{cuts:?}");
         drop(sender);
@@ -122,10 +126,10 @@ async fn a_peer_whose_connections_break_at_once_is_dialled_with_pauses() {
     let mut connections = 0;
     let breaking = async {
         loop {
-            up.wait_for(|up| *up != 0).await.unwrap();
+            up.wait_for(|up| *up != ConnectionNumber::NONE).await.unwrap();
             connections += 1;
             network.cut(a.addr(), b.addr());
-            up.wait_for(|up| *up == 0).await.unwrap();
+            up.wait_for(|up| *up == ConnectionNumber::NONE).await.unwrap();
         }
     };
     let _over = timeout(Duration::from_secs(10), breaking).await;
@@ -143,7 +147,7 @@ async fn a_lane_that_is_not_found_is_over_for_the_transport_as_well() {
     let established = peer.establish(&b.inner().shared.hello(9), rank).unwrap();
     let lane = peer.open(receiver.namespace(), receiver.id(), std::sync::Weak::<Router>::new());
     let not_found = Control::NotFound(lane.id).encode(Vec::new()).into();
-    peer.on_frame(established.epoch, Frame::new(LaneId::CONTROL, not_found))
+    peer.on_frame(established.connection, Frame::new(LaneId::CONTROL, not_found))
         .unwrap();
     assert_eq!(established.outbox.metrics().frames, 1, "the last frame of the lane");
 }

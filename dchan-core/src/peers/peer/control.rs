@@ -1,9 +1,8 @@
 //! The calls that a peer gets from the tasks of its connection: frames and control messages, heartbeats, and the
 //! periodic work.
 //!
-//! An *epoch* is the number of a connection to the peer, counted from 1. A peer is *suspect* once it has been silent
-//! for `times.suspect`: its lanes then accept no new messages. A connection is *idle* while it has no lanes and few
-//! requests. If both nodes say so, heartbeats are less frequent.
+//! A peer is *suspect* once it has been silent for `times.suspect`: its lanes then accept no new messages. A connection
+//! is *idle* while it has no lanes and few requests. If both nodes say so, heartbeats are less frequent.
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -13,7 +12,7 @@ use tracing::debug;
 use super::Peer;
 use crate::{
     Breach, Frame, LaneId, Version,
-    lane::Epoch,
+    id::ConnectionNumber,
     link::{Endpoint, PeerHealth, ProtocolError},
     wire::{Control, Heartbeat},
 };
@@ -23,10 +22,10 @@ use crate::{
 const MAX_IDLE_FRAMES: u32 = 8;
 
 impl Peer {
-    /// Handles a control message that came in the connection `epoch`.
+    /// Handles a control message that came in `connection`.
     pub(super) fn on_control(
         self: &Arc<Self>,
-        epoch: Epoch,
+        connection: ConnectionNumber,
         control: Control,
     ) -> Result<(), ProtocolError> {
         // A message about a lane that has ended may have crossed that end, but no correct peer invents a lane.
@@ -39,27 +38,27 @@ impl Peer {
 
         match control {
             // About the connection.
-            Control::Heartbeat(heartbeat) => self.on_heartbeat(epoch, &heartbeat),
-            Control::Received(total) => self.on_received(epoch, total)?,
-            Control::Bye => self.on_bye(epoch),
+            Control::Heartbeat(heartbeat) => self.on_heartbeat(connection, &heartbeat),
+            Control::Received(total) => self.on_received(connection, total)?,
+            Control::Bye => self.on_bye(connection),
             Control::View(version) => self.shared.view_sync.on_required(version),
 
             // From the receivers of outgoing lanes.
             Control::Kind(id, kind) => self.on_kind(id, kind),
-            Control::Resumed(resumed) => self.on_resumed(epoch, &resumed)?,
-            Control::Credit(credit) => self.on_credit(epoch, &credit)?,
-            Control::Reclaim(id) => self.on_reclaim(epoch, id)?,
-            Control::Report(report) => self.on_report(epoch, &report)?,
-            Control::LateDone(late) => self.on_late_done(epoch, &late)?,
+            Control::Resumed(resumed) => self.on_resumed(connection, &resumed)?,
+            Control::Credit(credit) => self.on_credit(connection, &credit)?,
+            Control::Reclaim(id) => self.on_reclaim(connection, id)?,
+            Control::Report(report) => self.on_report(connection, &report)?,
+            Control::LateDone(late) => self.on_late_done(connection, &late)?,
             Control::Stop(id) => self.on_stop(id),
-            Control::Closed(closed) => self.on_closed(epoch, &closed)?,
-            Control::NotFound(id) => self.on_not_found(epoch, id),
+            Control::Closed(closed) => self.on_closed(connection, &closed)?,
+            Control::NotFound(id) => self.on_not_found(connection, id),
 
             // From the sending side of incoming lanes.
-            Control::ReportAck(ack) => self.on_report_ack(epoch, &ack),
-            Control::Counted(counted) => self.on_counted(epoch, &counted),
+            Control::ReportAck(ack) => self.on_report_ack(connection, &ack),
+            Control::Counted(counted) => self.on_counted(connection, &counted),
 
-            Control::Tree(note) => self.on_tree_note(epoch, note),
+            Control::Tree(note) => self.on_tree_note(connection, note),
 
             // The dialling node refuses a welcome when this node has already established the connection.
             Control::Refuse(refusal, _) => {
@@ -76,8 +75,8 @@ impl Peer {
     }
 
     /// Handles `Received`: the peer has got `total` bytes of data in this connection, which moves the send window.
-    fn on_received(&self, epoch: Epoch, total: u64) -> Result<(), ProtocolError> {
-        let Some(outbox) = self.outbox_of(epoch) else {
+    fn on_received(&self, connection: ConnectionNumber, total: u64) -> Result<(), ProtocolError> {
+        let Some(outbox) = self.outbox_of(connection) else {
             return Ok(());
         };
 
@@ -91,16 +90,16 @@ impl Peer {
 
     /// Handles `Bye`: the peer's process shuts down, and has sent everything. [Aborts](Self::abort_lane) the lanes to
     /// it, and ends those from it.
-    pub(super) fn on_bye(&self, epoch: Epoch) {
+    pub(super) fn on_bye(&self, connection: ConnectionNumber) {
         let _transition = self.transition_lock.lock();
-        if !self.incoming.lock().is_current(epoch) {
+        if !self.incoming.lock().is_current(connection) {
             // The message is from an earlier process of the peer.
             return;
         }
         debug!(peer = %self.id, "the peer is shutting down");
 
         let mut state = self.state.lock();
-        state.link.on_bye(epoch);
+        state.link.on_bye(connection);
         let lanes = state.outgoing.to_process(state.link.boot());
         drop(state);
 
@@ -112,12 +111,12 @@ impl Peer {
 
     /// Records the contents of a heartbeat. The round-trip time and the view version are published to the
     /// membership. Heartbeats of earlier connections are ignored.
-    pub(super) fn on_heartbeat(&self, epoch: Epoch, heartbeat: &Heartbeat) {
+    pub(super) fn on_heartbeat(&self, connection: ConnectionNumber, heartbeat: &Heartbeat) {
         let now = self.shared.now_micros();
         let round_trip = heartbeat.round_trip(now);
 
         let mut state = self.state.lock();
-        if state.link.epoch() != epoch {
+        if state.link.connection() != connection {
             // The heartbeat may be from another process, with another clock.
             return;
         }
@@ -130,7 +129,7 @@ impl Peer {
         drop(state);
 
         if let Some(round_trip) = round_trip {
-            if let Some(outbox) = self.outbox_of(epoch) {
+            if let Some(outbox) = self.outbox_of(connection) {
                 outbox.on_heartbeat(round_trip);
             }
             self.counters.round_trips.lock().record(round_trip);
@@ -138,18 +137,18 @@ impl Peer {
         self.publish();
     }
 
-    /// The version for a [`Control::View`] in the connection `epoch`. `None` if the peer was told of it.
-    fn take_view_announcement(&self, epoch: Epoch) -> Option<Version> {
-        let outbox = self.outbox_of(epoch)?;
+    /// The version for a [`Control::View`] in `connection`. `None` if the peer was told of it.
+    fn take_view_announcement(&self, connection: ConnectionNumber) -> Option<Version> {
+        let outbox = self.outbox_of(connection)?;
         let version = self.shared.view_sync.announcement(outbox.told_view())?;
         outbox.on_view_told(version);
         Some(version)
     }
 
-    /// Records whether the peer is silent in the connection `epoch`. On a change, suspends or resumes the lanes to it.
-    fn set_suspect(&self, epoch: Epoch, suspect: bool) {
+    /// Records whether the peer is silent in `connection`. On a change, suspends or resumes the lanes to it.
+    fn set_suspect(&self, connection: ConnectionNumber, suspect: bool) {
         let mut state = self.state.lock();
-        if state.link.epoch() != epoch || state.link.is_suspect == suspect {
+        if state.link.connection() != connection || state.link.is_suspect == suspect {
             return;
         }
 
@@ -168,20 +167,20 @@ impl Peer {
         drop(state);
 
         for lane in lanes {
-            lane.suspend(epoch, suspect);
+            lane.suspend(connection, suspect);
         }
         self.publish();
     }
 
     /// Closes the connection of a silent peer if that frees credit for which another sender waits, such as a new leader of
     /// the queues. The peer would otherwise keep it until `times.silence` has passed. Its lanes resume if it returns.
-    fn free_withheld_credit(&self, epoch: Epoch) {
+    fn free_withheld_credit(&self, connection: ConnectionNumber) {
         let lanes = self.incoming.lock().open_lanes();
         if lanes
             .iter()
             .any(|(inbox, account)| inbox.read(|core| core.withholds_credit(*account)))
         {
-            self.disconnect(epoch);
+            self.disconnect(connection);
         }
     }
 }
@@ -189,18 +188,18 @@ impl Peer {
 impl Endpoint for Arc<Peer> {
     /// Passes the frame on by its lane: control messages, requests, parts of streams, or messages of a channel. Only
     /// the last kind counts as messages in the result.
-    fn on_frame(&self, epoch: Epoch, frame: Frame) -> Result<u64, ProtocolError> {
+    fn on_frame(&self, connection: ConnectionNumber, frame: Frame) -> Result<u64, ProtocolError> {
         match frame.lane {
             LaneId::CONTROL => {
                 let mut payload = frame.payload;
                 while let Some(control) = Control::decode_next(&mut payload)? {
-                    self.on_control(epoch, control)?;
+                    self.on_control(connection, control)?;
                 }
                 Ok(0)
             }
-            LaneId::REQUESTS => self.on_request_frame(epoch, frame.payload).map(|()| 0),
+            LaneId::REQUESTS => self.on_request_frame(connection, frame.payload).map(|()| 0),
             LaneId::STREAMS => self.on_part(&frame.payload).map(|()| 0),
-            lane if lane.is_data() => self.on_lane_frame(epoch, lane, frame.payload),
+            lane if lane.is_data() => self.on_lane_frame(connection, lane, frame.payload),
             lane => {
                 let what = format!("a frame on lane {lane}, which is reserved");
                 Err(ProtocolError::new(Breach::UnknownLane, what))
@@ -211,23 +210,27 @@ impl Endpoint for Arc<Peer> {
     /// Called by this node's own check of the connection, after each heartbeat period. Suspends the lanes to the peer
     /// while it is silent, and does all other periodic work for it. Fails if the peer was asked to return credit or to
     /// end a lane, and has not done so in time.
-    fn on_peer_health(&self, epoch: Epoch, health: PeerHealth) -> Result<(), ProtocolError> {
-        self.set_suspect(epoch, health != PeerHealth::Alive);
+    fn on_peer_health(
+        &self,
+        connection: ConnectionNumber,
+        health: PeerHealth,
+    ) -> Result<(), ProtocolError> {
+        self.set_suspect(connection, health != PeerHealth::Alive);
         // This may dial the peer, to see whether its process still listens.
-        self.probe_if_needed(epoch);
+        self.probe_if_needed(connection);
         if health == PeerHealth::Suspect {
-            self.free_withheld_credit(epoch);
+            self.free_withheld_credit(connection);
         }
 
         self.flush_inboxes();
         self.release_idle_lanes();
         self.replace_lanes();
         // Incoming lanes with jobs end if the peer has not resumed them long after reconnecting.
-        self.give_up_forgotten(epoch);
+        self.give_up_forgotten(connection);
 
         // If this process was frozen, the peer's time to answer begins again before it is checked.
         self.incoming.lock().on_heartbeat(self.shared.config.times.silence);
-        self.check_answers_in_time(epoch)
+        self.check_answers_in_time(connection)
     }
 
     fn is_idle(&self) -> bool {
@@ -260,12 +263,17 @@ impl Endpoint for Arc<Peer> {
         Heartbeat { sent: now, echo, version: self.shared.view.borrow().version, is_idle }
     }
 
-    fn credit(&self, epoch: Epoch, lanes: &[LaneId], controls: &mut VecDeque<Control>) {
-        controls.extend(self.take_all_updates(epoch, lanes));
+    fn credit(
+        &self,
+        connection: ConnectionNumber,
+        lanes: &[LaneId],
+        controls: &mut VecDeque<Control>,
+    ) {
+        controls.extend(self.take_all_updates(connection, lanes));
 
         // A job's handler may have opened a receiver, and the job's outcome may cause a broadcast (protocol rule 39).
         let has_outcomes = controls.iter().any(|control| matches!(control, Control::Report(_)));
-        if has_outcomes && let Some(version) = self.take_view_announcement(epoch) {
+        if has_outcomes && let Some(version) = self.take_view_announcement(connection) {
             controls.push_front(Control::View(version));
         }
     }

@@ -50,7 +50,7 @@ impl Pair {
     /// Connects the two, and waits for the first control message of the node.
     async fn connect(&mut self, dials: bool) -> Raw {
         let (transport, at) = (self.network.transport(&self.hello.addr), self.hello.addr.clone());
-        let before = self.peer.epoch();
+        let before = self.peer.connection();
         let mut connection = if dials {
             self.hello.attempt = self.peer.state.lock().link.ranks.next_attempt();
             let connection = transport.dial(self.node.addr()).await.unwrap();
@@ -75,7 +75,7 @@ impl Pair {
             let control = batch.take_where(|frame| frame.lane == LaneId::CONTROL);
             first = control.and_then(|mut frame| Control::decode_next(&mut frame.payload).unwrap());
         }
-        assert!(self.peer.epoch() > before);
+        assert!(self.peer.connection() > before);
         Raw { connection, first: first.unwrap() }
     }
 
@@ -120,10 +120,10 @@ async fn a_heartbeat_counts_only_in_its_own_connection() {
     let mut first = pair.connect(true).await;
     say(&mut first.connection, &Control::Heartbeat(heartbeat)).await;
     WAIT.until("its heartbeat has come", || pair.has_heard_heartbeat()).await;
-    let first_epoch = pair.peer.epoch();
+    let first_number = pair.peer.connection();
 
     let mut second = pair.connect(true).await;
-    pair.peer.on_heartbeat(first_epoch, &heartbeat);
+    pair.peer.on_heartbeat(first_number, &heartbeat);
     assert!(!pair.has_heard_heartbeat());
 
     say(&mut second.connection, &Control::Heartbeat(heartbeat)).await;
@@ -151,7 +151,7 @@ async fn both_ends_know_each_other_before_the_second_heartbeat() {
 async fn credit_that_goes_backwards_ends_its_lane() {
     let mut pair = Pair::start().await;
     let _raw = pair.connect(true).await;
-    let (lane, epoch) = (&pair.lane, pair.peer.epoch());
+    let (lane, connection) = (&pair.lane, pair.peer.connection());
     lane.update(|out| out.lane.request_credit());
     WAIT.until("the lane is announced", || lane.read(|out| out.lane.was_announced()))
         .await;
@@ -163,7 +163,7 @@ async fn credit_that_goes_backwards_ends_its_lane() {
         skipped: Default::default(),
     };
     let resumed = Resumed { largest: 1000, next_frame: 0, credit: credit(9) };
-    lane.update(|out| out.lane.on_resumed(epoch, &resumed)).unwrap();
-    assert!(pair.peer.on_credit(epoch, &credit(8)).is_err());
+    lane.update(|out| out.lane.on_resumed(connection, &resumed)).unwrap();
+    assert!(pair.peer.on_credit(connection, &credit(8)).is_err());
     assert!(pair.peer.out_lane(lane.id).is_none());
 }

@@ -5,14 +5,15 @@
 //!
 //! A lane's *owner* is the router of its channel. `notify_giving_up` tells it that the lane's end says nothing about
 //! the receiver, and `notify_lost` makes it open a new lane if the view still has the receiver. A message is *settled*
-//! when its outcome is final. An *epoch* is the number of a connection to the peer, counted from 1.
+//! when its outcome is final.
 
 use std::sync::{Arc, Weak};
 
 use super::{Peer, out_lanes::GivenUpLane};
 use crate::{
     Frame, LaneId, Namespace, ReceiverId,
-    lane::{Epoch, LaneFault, Outbound, Returned},
+    id::ConnectionNumber,
+    lane::{LaneFault, Outbound, Returned},
     link::ProtocolError,
     peers::{LaneOwner, OutLane},
     wire::{Closed, Control, Credit, LaneFrame, ReceiverKind, Report, ReportAck, Resumed},
@@ -103,13 +104,21 @@ impl Peer {
     }
 
     /// Handles `Resumed`, the answer to a lane's `Attach` in this connection (protocol rule 10).
-    pub(super) fn on_resumed(&self, epoch: Epoch, resumed: &Resumed) -> Result<(), ProtocolError> {
-        self.acknowledge(&resumed.credit, |lane| lane.on_resumed(epoch, resumed))
+    pub(super) fn on_resumed(
+        &self,
+        connection: ConnectionNumber,
+        resumed: &Resumed,
+    ) -> Result<(), ProtocolError> {
+        self.acknowledge(&resumed.credit, |lane| lane.on_resumed(connection, resumed))
     }
 
     /// Applies the credit and the acknowledgements of a lane's receiver.
-    pub(super) fn on_credit(&self, epoch: Epoch, credit: &Credit) -> Result<(), ProtocolError> {
-        self.acknowledge(credit, |lane| lane.on_credit(epoch, credit))
+    pub(super) fn on_credit(
+        &self,
+        connection: ConnectionNumber,
+        credit: &Credit,
+    ) -> Result<(), ProtocolError> {
+        self.acknowledge(credit, |lane| lane.on_credit(connection, credit))
     }
 
     /// Calls `apply`, which applies `credit` to its lane, and returns the messages that the receiver could not decode.
@@ -139,14 +148,18 @@ impl Peer {
 
     /// Returns unused credit of a lane to the peer, which has asked for it. Keeps what senders have reserved and, if
     /// the receiver is a worker, what waiting messages need.
-    pub(super) fn on_reclaim(&self, epoch: Epoch, id: LaneId) -> Result<(), ProtocolError> {
+    pub(super) fn on_reclaim(
+        &self,
+        connection: ConnectionNumber,
+        id: LaneId,
+    ) -> Result<(), ProtocolError> {
         // The router is asked first, because its lock comes before that of the lane.
         let waiting = self.messages_waiting_for(id).unwrap_or_default();
         self.update_out_lane(id, |lane| {
             if lane.leads_to_worker() {
-                lane.on_reclaim_from_worker(epoch, waiting);
+                lane.on_reclaim_from_worker(connection, waiting);
             } else {
-                lane.on_reclaim(epoch);
+                lane.on_reclaim(connection);
             }
             Ok(())
         })?;
@@ -172,10 +185,14 @@ impl Peer {
     /// Settles the jobs that a worker of the peer reports as done, and requeues those that it returned unfinished.
     /// Confirms the report, as the worker repeats it until then. If the lane was removed, only answers that the report
     /// does not count.
-    pub(super) fn on_report(&self, epoch: Epoch, report: &Report) -> Result<(), ProtocolError> {
+    pub(super) fn on_report(
+        &self,
+        connection: ConnectionNumber,
+        report: &Report,
+    ) -> Result<(), ProtocolError> {
         let Some(lane) = self.out_lane(report.lane) else {
             let ack = ReportAck { lane: report.lane, number: report.number, counted: false };
-            self.control_in(epoch, Control::ReportAck(ack));
+            self.control_in(connection, Control::ReportAck(ack));
             return Ok(());
         };
 
@@ -183,7 +200,7 @@ impl Peer {
         let mut is_applied = false;
         if report.nacked.is_empty() {
             self.update_out_lane(report.lane, |outbound| {
-                is_applied = outbound.on_report(epoch, report, &mut Vec::new())?;
+                is_applied = outbound.on_report(connection, report, &mut Vec::new())?;
                 Ok(())
             })?;
         } else {
@@ -192,7 +209,7 @@ impl Peer {
             let mut applied = Ok(false);
             lane.on_returned_jobs(&mut |outbound: &mut Outbound| {
                 let mut returned = Vec::new();
-                applied = outbound.on_report(epoch, report, &mut returned);
+                applied = outbound.on_report(connection, report, &mut returned);
                 returned
             });
             is_applied = applied.map_err(|fault| self.fail_outgoing(&lane, &fault))?;
@@ -200,9 +217,9 @@ impl Peer {
 
         // Report 0 only announces that the receiver is a worker, and needs no confirmation.
         if is_applied && report.number > 0 {
-            self.send_done_elsewhere(epoch, &lane, report);
+            self.send_done_elsewhere(connection, &lane, report);
             let ack = ReportAck { lane: report.lane, number: report.number, counted: true };
-            self.control_in(epoch, Control::ReportAck(ack));
+            self.control_in(connection, Control::ReportAck(ack));
         }
         Ok(())
     }
@@ -217,10 +234,14 @@ impl Peer {
 
     /// Handles `Closed`: ends the lane, and confirms the end. Requeues the messages that the receiver has not taken.
     /// Opens another lane if the receiver may still exist.
-    pub(super) fn on_closed(&self, epoch: Epoch, closed: &Closed) -> Result<(), ProtocolError> {
+    pub(super) fn on_closed(
+        &self,
+        connection: ConnectionNumber,
+        closed: &Closed,
+    ) -> Result<(), ProtocolError> {
         if let Some(lane) = self.remove_out_lane(closed.lane) {
             // The peer may have given the lane up while there was no connection, although its receiver is still there.
-            let may_have_receiver = lane.read(|out| out.lane.may_have_live_receiver(epoch));
+            let may_have_receiver = lane.read(|out| out.lane.may_have_live_receiver(connection));
             if may_have_receiver {
                 lane.notify_giving_up();
             }
@@ -252,9 +273,9 @@ impl Peer {
 
     /// Handles `NotFound`: the peer does not know a lane, or has rejected it. Aborts the lane, which is
     /// [replaced](Self::replace_lanes) later.
-    pub(super) fn on_not_found(&self, epoch: Epoch, id: LaneId) {
+    pub(super) fn on_not_found(&self, connection: ConnectionNumber, id: LaneId) {
         let _transition = self.transition_lock.lock();
-        if self.outbox_of(epoch).is_none() {
+        if self.outbox_of(connection).is_none() {
             // The lane is attached again in a newer connection, and gets another answer there.
             return;
         }

@@ -4,8 +4,7 @@
 //! job to another worker by then, so this node reports it, and the peer answers with a *verdict*: whether the
 //! completion counts. It counts unless another worker has finished the job first.
 //!
-//! An *epoch* is the number of a connection to the peer, counted from 1. `is_current` says that a connection led to the
-//! peer's present process, even if that connection has ended.
+//! `is_current` says that a connection led to the peer's present process, even if that connection has ended.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -15,7 +14,7 @@ use tokio::time::{Instant, timeout_at};
 use super::{Peer, PeerState};
 use crate::{
     LaneId,
-    lane::Epoch,
+    id::ConnectionNumber,
     wire::{Control, Counted, LateDone},
 };
 
@@ -154,7 +153,7 @@ impl Peer {
 
     /// Gives up the lanes with jobs that the peer has not resumed within `times.lane` of reconnecting, because it has
     /// forgotten them. A worker that finishes such a job then learns that it does not count.
-    pub(super) fn give_up_forgotten(&self, epoch: Epoch) {
+    pub(super) fn give_up_forgotten(&self, connection: ConnectionNumber) {
         if !self.incoming.lock().has_detached_jobs {
             return;
         }
@@ -164,7 +163,7 @@ impl Peer {
         let state = self.state.lock();
         let connected_for = state.link.connected_at().map(|at| at.elapsed());
         let is_overdue = connected_for.is_some_and(|time| time > self.shared.config.times.lane);
-        if state.link.epoch() != epoch || !is_overdue {
+        if state.link.connection() != connection || !is_overdue {
             return;
         }
         drop(state);
@@ -180,11 +179,16 @@ impl Peer {
     }
 
     /// Keeps finished jobs of a lane, and reports them in this connection and in later ones until the peer has
-    /// answered. Does nothing if the process that opened the lane is gone. `epoch`: the last connection of the
+    /// answered. Does nothing if the process that opened the lane is gone. `connection`: the last connection of the
     /// lane.
-    pub(in crate::peers) fn keep_late(&self, epoch: Epoch, lane: LaneId, jobs: &RangeSet<u64>) {
+    pub(in crate::peers) fn keep_late(
+        &self,
+        connection: ConnectionNumber,
+        lane: LaneId,
+        jobs: &RangeSet<u64>,
+    ) {
         let mut incoming = self.incoming.lock();
-        if incoming.is_current(epoch) {
+        if incoming.is_current(connection) {
             let reports = incoming.late.add(lane, jobs);
             // Sent under the lock, so that the peer's next process gets no message about these lanes.
             self.report_late(reports);
@@ -193,9 +197,9 @@ impl Peer {
 
     /// Reports the late jobs of a lane again. Called when the lane was resumed, closed, or given up by the peer, which
     /// may have [ignored](Self::on_late_done) the reports until then.
-    pub(in crate::peers) fn repeat_late(&self, epoch: Epoch, lane: LaneId) {
+    pub(in crate::peers) fn repeat_late(&self, connection: ConnectionNumber, lane: LaneId) {
         let incoming = self.incoming.lock();
-        if incoming.is_current(epoch) {
+        if incoming.is_current(connection) {
             self.report_late(incoming.late.unanswered(lane));
         }
     }
@@ -226,13 +230,13 @@ impl Peer {
     }
 
     /// Handles the peer's verdict on whether jobs that local workers have finished count.
-    pub(super) fn on_counted(&self, epoch: Epoch, counted: &Counted) {
+    pub(super) fn on_counted(&self, connection: ConnectionNumber, counted: &Counted) {
         let mut incoming = self.incoming.lock();
-        if !incoming.is_current(epoch) {
+        if !incoming.is_current(connection) {
             return;
         }
         let not_late = incoming.late.answer(counted.lane, &counted.jobs, counted.counts);
-        let lane = incoming.open_lane(epoch, counted.lane);
+        let lane = incoming.open_lane(connection, counted.lane);
         drop(incoming);
         self.late_answered.on_change();
 
@@ -267,11 +271,11 @@ impl Peer {
         }
 
         let until = Instant::now() + self.shared.config.times.lane;
-        let epoch = state.link.epoch();
-        // All waits during one outage share a deadline. Epoch 0 means that there never was a connection.
-        let has_ended = epoch != 0 && !state.link.is_connected();
+        let connection = state.link.connection();
+        // All waits during one outage share a deadline.
+        let has_ended = connection != ConnectionNumber::NONE && !state.link.is_connected();
         if has_ended {
-            return state.wants.await_verdict_after(epoch, until);
+            return state.wants.await_verdict_after(connection, until);
         }
         state.wants.await_verdict(until);
         until

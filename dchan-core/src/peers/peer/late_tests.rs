@@ -82,7 +82,7 @@ async fn nothing_that_is_said_of_other_jobs_does_harm() {
             } else {
                 (Control::Counted(Counted { lane, jobs, counts: rng.bool() }), true)
             };
-            let said = peer.on_control(peer.epoch(), control);
+            let said = peer.on_control(peer.connection(), control);
             assert_eq!(said.is_ok(), is_valid, "seed {seed}: {lane} {said:?}");
             assert_eq!(peer.state.lock().lost_jobs.len(), 0, "seed {seed}");
             assert!(peer.incoming.lock().late.lanes().is_empty(), "seed {seed}");
@@ -101,7 +101,9 @@ async fn the_next_process_of_a_worker_has_no_late_jobs() {
     pair.cut().await;
     assert_eq!(worker.state.lock().lost_jobs.len(), 1);
     restart(&worker, &pair.to);
-    worker.on_late_done(worker.epoch(), &LateDone { lane, jobs: vec![0] }).unwrap();
+    worker
+        .on_late_done(worker.connection(), &LateDone { lane, jobs: vec![0] })
+        .unwrap();
     assert_eq!(worker.state.lock().lost_jobs.len(), 0);
     let ledger = pair.sender.ledger();
     assert_eq!((ledger.taken, ledger.in_flight), (0, 1), "{ledger}");

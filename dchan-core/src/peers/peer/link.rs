@@ -1,7 +1,6 @@
 //! Which connection to a peer is the current one, which process it leads to, and how the last one ended (protocol
 //! rules 2 and 6).
 //!
-//! - An *epoch* is the number of a connection, counted from 1. 0 stands for none.
 //! - A *boot* id names one process of the peer, and the *incarnation* is a counter that tells the later of two.
 //! - The *rank* decides between two connections to the same process: the later attempt to dial wins.
 //! - `Bye` is the last message of a peer that shuts down.
@@ -13,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     Boot,
-    lane::Epoch,
+    id::ConnectionNumber,
     link::{Rank, Ranks},
     wire::{Hello, Refusal},
 };
@@ -29,8 +28,8 @@ pub(in crate::peers) struct Link {
     pub(in crate::peers) ranks: Ranks,
     /// The peer's hello from its last handshake.
     hello: Option<Hello>,
-    /// The number of the current or last connection, or 0 if there was none.
-    epoch: Epoch,
+    /// The number of the current or last connection.
+    connection: ConnectionNumber,
     /// Ends the current connection when it is cancelled. `None` without a connection.
     cancel: Option<CancellationToken>,
     /// When the current or last connection was established.
@@ -46,16 +45,16 @@ pub(in crate::peers) struct Link {
     /// The peer has been disconnected for `times.lane`, and all lanes were given up.
     pub(super) is_given_up: bool,
     /// The last connection in which the peer sent `Bye`.
-    bye_epoch: Epoch,
+    last_bye: ConnectionNumber,
     /// The last connection that was relayed.
-    relayed_epoch: Epoch,
+    last_relayed: ConnectionNumber,
     /// An earlier connection to the peer's current process was direct.
     was_direct: bool,
 }
 
 /// A connection that has just become the current one.
 pub(super) struct NewConnection {
-    pub(super) epoch: Epoch,
+    pub(super) connection: ConnectionNumber,
     /// Cancelled when the connection must end.
     pub(super) cancel: CancellationToken,
     /// The previous connection led to another process of the peer.
@@ -89,9 +88,9 @@ impl Link {
             return Err(Refusal::Established { attempt, dialler });
         }
 
-        let was_last_direct = self.relayed_epoch != self.epoch;
+        let was_last_direct = self.last_relayed != self.connection;
         self.was_direct = !is_new_process && (self.was_direct || was_last_direct);
-        self.epoch += 1;
+        self.connection = self.connection.next();
 
         let cancel = stopping.child_token();
         let is_replacement = self.is_connected();
@@ -103,7 +102,7 @@ impl Link {
         self.is_suspect = false;
         self.is_given_up = false;
 
-        Ok(NewConnection { epoch: self.epoch, cancel, is_new_process, is_replacement })
+        Ok(NewConnection { connection: self.connection, cancel, is_new_process, is_replacement })
     }
 
     /// Checks that the process which sent `hello` may take the place of the known process of the peer.
@@ -123,14 +122,14 @@ impl Link {
         }
     }
 
-    /// Records that the connection `epoch` is relayed.
-    pub(super) fn on_relayed(&mut self, epoch: Epoch) {
-        self.relayed_epoch = epoch;
+    /// Records that `connection` is relayed.
+    pub(super) fn on_relayed(&mut self, connection: ConnectionNumber) {
+        self.last_relayed = connection;
     }
 
-    /// Records that the peer has sent `Bye` in the connection `epoch`.
-    pub(super) fn on_bye(&mut self, epoch: Epoch) {
-        self.bye_epoch = epoch;
+    /// Records that the peer has sent `Bye` in `connection`.
+    pub(super) fn on_bye(&mut self, connection: ConnectionNumber) {
+        self.last_bye = connection;
     }
 
     /// Tells the current connection to end, if there is one. It stays the current one until it
@@ -162,9 +161,9 @@ impl Link {
         self.early_cuts
     }
 
-    /// The number of the current or last connection, or 0 if there was none.
-    pub(super) fn epoch(&self) -> Epoch {
-        self.epoch
+    /// The number of the current or last connection.
+    pub(super) fn connection(&self) -> ConnectionNumber {
+        self.connection
     }
 
     /// The peer's hello from its last handshake.
@@ -186,9 +185,9 @@ impl Link {
         self.cancel.is_some()
     }
 
-    /// Whether the connection `epoch` has neither ended nor been replaced.
-    pub(super) fn is_connected_in(&self, epoch: Epoch) -> bool {
-        self.epoch == epoch && self.is_connected()
+    /// Whether `connection` has neither ended nor been replaced.
+    pub(super) fn is_connected_in(&self, connection: ConnectionNumber) -> bool {
+        self.connection == connection && self.is_connected()
     }
 
     /// Whether the peer is connected, and not silent.
@@ -211,28 +210,28 @@ impl Link {
         self.brief_connections
     }
 
-    /// Whether the last `Bye` of the peer came in the connection `epoch`.
-    pub(super) fn had_bye_in(&self, epoch: Epoch) -> bool {
-        self.bye_epoch == epoch
+    /// Whether the last `Bye` of the peer came in `connection`.
+    pub(super) fn had_bye_in(&self, connection: ConnectionNumber) -> bool {
+        self.last_bye == connection
     }
 
     /// Whether the peer has sent `Bye` in the current or last connection.
     pub(super) fn has_left(&self) -> bool {
-        self.epoch != 0 && self.had_bye_in(self.epoch)
+        self.connection != ConnectionNumber::NONE && self.had_bye_in(self.connection)
     }
 
-    /// The last connection that was relayed, or 0 if there was none.
-    pub(super) fn relayed_epoch(&self) -> Epoch {
-        self.relayed_epoch
+    /// The last connection that was relayed.
+    pub(super) fn last_relayed(&self) -> ConnectionNumber {
+        self.last_relayed
     }
 
     /// Whether the current or last connection led to `process`, and was not relayed.
     pub(super) fn is_direct_to(&self, process: Boot) -> bool {
-        self.leads_to(process) && self.relayed_epoch != self.epoch
+        self.leads_to(process) && self.last_relayed != self.connection
     }
 
     /// Whether the current connection is relayed, although the two processes were connected directly before.
     pub(super) fn is_detoured(&self) -> bool {
-        self.is_connected_in(self.relayed_epoch) && self.was_direct
+        self.is_connected_in(self.last_relayed) && self.was_direct
     }
 }

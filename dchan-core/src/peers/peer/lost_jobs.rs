@@ -17,7 +17,8 @@ use super::{
 };
 use crate::{
     LaneId,
-    lane::{Epoch, Outbound, ReceiptCell, Returned},
+    id::ConnectionNumber,
+    lane::{Outbound, ReceiptCell, Returned},
     link::ProtocolError,
     peers::{LaneOwner, OutLane},
     wire::{Control, Counted, LateDone, Report},
@@ -154,10 +155,14 @@ impl Peer {
     /// Settles jobs that a worker has finished after either node had given up their lane, and answers which of them
     /// count. Does not answer if this node still has the lane and has not resumed it in this connection: the worker's
     /// node reports the jobs again after it has resumed the lane, or has said that it has ended.
-    pub(super) fn on_late_done(&self, epoch: Epoch, late: &LateDone) -> Result<(), ProtocolError> {
+    pub(super) fn on_late_done(
+        &self,
+        connection: ConnectionNumber,
+        late: &LateDone,
+    ) -> Result<(), ProtocolError> {
         // Held so that the lane is not given up meanwhile, when its jobs are neither in the lane nor in `lost_jobs`.
         let _transition = self.transition_lock.lock();
-        if self.outbox_of(epoch).is_none() {
+        if self.outbox_of(connection).is_none() {
             return Ok(());
         }
 
@@ -166,7 +171,7 @@ impl Peer {
         let mut counted = None;
         if self.out_lane(late.lane).is_some() {
             self.update_out_lane(late.lane, |lane| {
-                counted = lane.on_late_done(epoch, &jobs);
+                counted = lane.on_late_done(connection, &jobs);
                 Ok(())
             })?;
         } else {
@@ -175,8 +180,8 @@ impl Peer {
 
         if let Some(counted) = counted {
             let uncounted: Vec<_> = jobs.difference(&counted).copied().collect();
-            self.send_verdict(epoch, late.lane, &uncounted, false);
-            self.send_verdict(epoch, late.lane, &Vec::from_iter(counted), true);
+            self.send_verdict(connection, late.lane, &uncounted, false);
+            self.send_verdict(connection, late.lane, &Vec::from_iter(counted), true);
         }
         Ok(())
     }
@@ -221,16 +226,21 @@ impl Peer {
 
     /// Tells the peer which jobs in a report do not count, as other workers had finished them before. Must precede the
     /// confirmation of the report.
-    pub(super) fn send_done_elsewhere(&self, epoch: Epoch, lane: &OutLane, report: &Report) {
+    pub(super) fn send_done_elsewhere(
+        &self,
+        connection: ConnectionNumber,
+        lane: &OutLane,
+        report: &Report,
+    ) {
         let jobs = lane.read(|out| out.lane.done_elsewhere(report));
-        self.send_verdict(epoch, lane.id, &jobs, false);
+        self.send_verdict(connection, lane.id, &jobs, false);
     }
 
     /// Tells the peer whether these jobs of a lane count, in as many messages as that takes.
-    fn send_verdict(&self, epoch: Epoch, lane: LaneId, jobs: &[u64], counts: bool) {
+    fn send_verdict(&self, connection: ConnectionNumber, lane: LaneId, jobs: &[u64], counts: bool) {
         for jobs in jobs.chunks(MAX_JOBS_PER_MESSAGE) {
             let counted = Counted { lane, jobs: jobs.to_vec(), counts };
-            self.control_in(epoch, Control::Counted(counted));
+            self.control_in(connection, Control::Counted(counted));
         }
     }
 }

@@ -14,8 +14,8 @@
 //! nothing while such a *witness* succeeds. That leaves the time for a call-back or a relay.
 //!
 //! A *refusal* is a dial that finds the port closed. A peer is *heard* while it is connected and not *suspect*, which
-//! it becomes after `times.suspect` of silence. A *probe* is a dial of a peer that still has a connection, and an
-//! *epoch* is the number of a connection. A node is *listed* while the membership view has it.
+//! it becomes after `times.suspect` of silence. A *probe* is a dial of a peer that still has a connection. A node is
+//! *listed* while the membership view has it.
 
 use std::{mem, sync::Arc, time::Duration};
 
@@ -25,8 +25,8 @@ use tracing::info;
 use super::{Peer, PeerState, Port};
 use crate::{
     Boot, NodeEntry,
+    id::ConnectionNumber,
     inbox::LostSender,
-    lane::Epoch,
     peers::dial::{DialError, Found},
     wire::Hello,
 };
@@ -350,11 +350,10 @@ impl Peer {
         due.map_or(backoff, |due| backoff.min(due))
     }
 
-    /// Probes a peer whose connection `epoch` exists, if this node must know whether the process is alive. It dials
-    /// while the peer is silent, because over QUIC nothing else reveals a killed process. It also dials once beforehand
-    /// if the peer established the connection, because a closed port proves nothing unless it was open to this node
-    /// before.
-    pub(super) fn probe_if_needed(self: &Arc<Self>, epoch: Epoch) {
+    /// Probes a peer while `connection` exists, if this node must know whether the process is alive. It dials while the
+    /// peer is silent, because over QUIC nothing else reveals a killed process. It also dials once beforehand if the
+    /// peer established the connection, because a closed port proves nothing unless it was open to this node before.
+    pub(super) fn probe_if_needed(self: &Arc<Self>, connection: ConnectionNumber) {
         let mut state = self.state.lock();
         let is_silent = state.link.is_suspect;
         let is_needed = if is_silent {
@@ -362,7 +361,7 @@ impl Peer {
         } else {
             state.detector.should_try_port()
         };
-        if !is_needed || state.detector.is_probing || state.link.epoch() != epoch {
+        if !is_needed || state.detector.is_probing || state.link.connection() != connection {
             return;
         }
         state.detector.is_probing = true;
@@ -372,9 +371,9 @@ impl Peer {
         self.spawn(async move {
             let stopping = &peer.shared.stopping;
             if is_silent {
-                stopping.run_until_cancelled(peer.probe_while_silent(epoch)).await;
+                stopping.run_until_cancelled(peer.probe_while_silent(connection)).await;
             } else {
-                stopping.run_until_cancelled(peer.try_port(epoch)).await;
+                stopping.run_until_cancelled(peer.try_port(connection)).await;
             }
             peer.state.lock().detector.is_probing = false;
         });
@@ -385,9 +384,9 @@ impl Peer {
     pub(crate) fn watch_port(self: &Arc<Self>) {
         self.state.lock().detector.watch();
 
-        let epoch = *self.up.borrow();
-        if epoch != 0 {
-            self.probe_if_needed(epoch);
+        let connection = *self.up.borrow();
+        if connection != ConnectionNumber::NONE {
+            self.probe_if_needed(connection);
         }
     }
 
@@ -397,9 +396,8 @@ impl Peer {
         state.detector.awaits_loss() && !self.incoming.lock().is_empty()
     }
 
-    /// Dials the suspect peer again and again until it is presumed gone or heard again, or the connection `epoch` has
-    /// ended.
-    async fn probe_while_silent(self: &Arc<Self>, epoch: Epoch) {
+    /// Dials the suspect peer again and again until it is presumed gone or heard again, or `connection` has ended.
+    async fn probe_while_silent(self: &Arc<Self>, connection: ConnectionNumber) {
         // After the first refusal, it would be too late for that.
         self.ask_witnesses();
 
@@ -407,35 +405,35 @@ impl Peer {
         let due = self.state.lock().detector.presumption.due(Instant::now());
         sleep(due.unwrap_or_default()).await;
 
-        while self.is_suspect_in(epoch) && !self.is_presumed_gone() {
+        while self.is_suspect_in(connection) && !self.is_presumed_gone() {
             let Some(addr) = self.addr() else {
                 return;
             };
-            self.probe_once(&addr, epoch).await;
+            self.probe_once(&addr, connection).await;
             sleep(PROBE_PAUSE).await;
         }
     }
 
-    /// Whether the connection `epoch` still exists, and the peer is silent in it.
-    fn is_suspect_in(&self, epoch: Epoch) -> bool {
+    /// Whether `connection` still exists, and the peer is silent in it.
+    fn is_suspect_in(&self, connection: ConnectionNumber) -> bool {
         let state = self.state.lock();
-        state.link.is_connected_in(epoch) && state.link.is_suspect
+        state.link.is_connected_in(connection) && state.link.is_suspect
     }
 
-    /// Finds out whether this node can dial the peer's process, which has established the connection `epoch`. Only
-    /// dials the address in the membership view: no peer can make this node dial anything else. Does nothing if the
-    /// view does not have the peer yet.
-    async fn try_port(self: &Arc<Self>, epoch: Epoch) {
+    /// Finds out whether this node can dial the peer's process, which has established `connection`. Only dials the
+    /// address in the membership view: no peer can make this node dial anything else. Does nothing if the view does not
+    /// have the peer yet.
+    async fn try_port(self: &Arc<Self>, connection: ConnectionNumber) {
         let Some(addr) = self.shared.listed_at(self.id) else {
             return;
         };
-        self.probe_once(&addr, epoch).await;
+        self.probe_once(&addr, connection).await;
 
         // The probe has marked the port as open if the process answered. A failure counts only if the connection shows
         // that the process was alive all the time.
         let mut state = self.state.lock();
         let port = state.detector.port;
-        if port == Port::Open || !state.link.is_connected_in(epoch) {
+        if port == Port::Open || !state.link.is_connected_in(connection) {
             return;
         }
         state.detector.port = Port::Unreachable;
@@ -491,7 +489,7 @@ mod tests {
             let told: Arc<dyn LaneOwner> = owner.clone();
             let _lane = peer.open(receiver.namespace(), receiver.id(), Arc::downgrade(&told));
             peer.dial_if_wanted();
-            peer.watch_up().wait_for(|up| *up != 0).await.unwrap();
+            peer.watch_up().wait_for(|up| *up != ConnectionNumber::NONE).await.unwrap();
             sleep(Duration::from_secs(1)).await;
             assert!(!peer.is_presumed_gone() && owner.0.lock().is_empty());
             if stands {

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use tokio::time::{Instant, timeout};
 
 use super::Peer;
-use crate::Boot;
+use crate::{Boot, id::ConnectionNumber};
 
 impl Peer {
     /// Returns whether the current or last connection to this process of the peer is a direct one. So a process that was
@@ -23,7 +23,8 @@ impl Peer {
         }
 
         let mut up = self.watch_up();
-        let _is_up = timeout(patience, up.wait_for(|up| *up != 0)).await.is_ok();
+        let _is_up =
+            timeout(patience, up.wait_for(|up| *up != ConnectionNumber::NONE)).await.is_ok();
         self.state.lock().link.is_direct_to(process)
     }
 }

@@ -2,7 +2,7 @@
 
 use tokio::time::Instant;
 
-use crate::lane::Epoch;
+use crate::id::ConnectionNumber;
 
 /// Who needs a connection to a peer without having a lane to it or a request for it, and for how long.
 #[derive(Default)]
@@ -23,7 +23,7 @@ pub(in crate::peers) struct Wants {
 struct VerdictWait {
     until: Instant,
     /// The connection after whose end the wait began, if later waits share its deadline.
-    after: Option<Epoch>,
+    after: Option<ConnectionNumber>,
 }
 
 impl Wants {
@@ -45,7 +45,11 @@ impl Wants {
     /// As [`await_verdict`](Self::await_verdict), while there has been no connection since `ended`. Returns the
     /// deadline, which is that of the first such wait. Otherwise a worker that waits for one job after another would
     /// wait for the full time with each.
-    pub(super) fn await_verdict_after(&mut self, ended: Epoch, until: Instant) -> Instant {
+    pub(super) fn await_verdict_after(
+        &mut self,
+        ended: ConnectionNumber,
+        until: Instant,
+    ) -> Instant {
         if let Some(wait) = self.verdict
             && wait.after == Some(ended)
         {

@@ -2,7 +2,7 @@
 //!
 //! A *stream* is the bytes of one channel's broadcasts, cut into *parts* of one frame each. The *log* has the parts
 //! that this node still keeps, up to its *head*. A *child* is a node that gets them from this one, through its
-//! *outbox*, the send queue of the connection with the number `epoch`.
+//! *outbox*, the send queue of a connection.
 
 use std::{
     collections::BTreeMap,
@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 
 use crate::{
     Frame, FrameBatch, LaneId, NodeId,
-    lane::Epoch,
+    id::ConnectionNumber,
     link::{Outbox, Polled, ReadyLane},
     metrics::StreamCounters,
     tree::StreamLog,
@@ -38,7 +38,7 @@ struct State {
 #[derive(Debug)]
 struct Child {
     outbox: Weak<Outbox>,
-    epoch: Epoch,
+    connection: ConnectionNumber,
     /// The offset that the child gets next. `None` once it has unsubscribed.
     next: Option<u64>,
     /// The outbox has a [`Feed`] for the child. There is at most one, however often the child subscribes.
@@ -70,7 +70,7 @@ impl Feeder {
 
     /// Sends the stream to a node from the offset `from` on, or from the oldest part if that is later.
     pub(super) fn subscribe(&self, node: NodeId, outbox: &Arc<Outbox>, from: u64) {
-        let epoch = outbox.epoch;
+        let connection = outbox.connection;
         let outbox = Arc::downgrade(outbox);
 
         // The feed of an earlier subscription in the same connection may still be queued, and then serves this one.
@@ -79,16 +79,16 @@ impl Feeder {
         let is_queued =
             earlier.is_some_and(|child| child.outbox.ptr_eq(&outbox) && child.is_queued);
 
-        let child = Child { outbox, epoch, next: Some(from), is_queued };
+        let child = Child { outbox, connection, next: Some(from), is_queued };
         state.children.insert(node, child);
         self.queue_children(&mut state);
     }
 
-    /// Sends no more parts to a node, unless it has subscribed in another connection than `epoch`.
-    pub(super) fn unsubscribe(&self, node: NodeId, epoch: Epoch) {
+    /// Sends no more parts to a node, unless it has subscribed in another connection.
+    pub(super) fn unsubscribe(&self, node: NodeId, connection: ConnectionNumber) {
         let mut state = self.state.lock();
         if let Some(child) = state.children.get_mut(&node)
-            && child.epoch == epoch
+            && child.connection == connection
         {
             child.next = None;
         }
@@ -115,12 +115,14 @@ impl Feeder {
 }
 
 impl ReadyLane for Feed {
-    fn poll(&self, epoch: Epoch, batch: &mut FrameBatch, budget: usize) -> Polled {
+    fn poll(&self, connection: ConnectionNumber, batch: &mut FrameBatch, budget: usize) -> Polled {
         let Some(feeder) = self.feeder.upgrade() else {
             return Polled::default();
         };
         let State { log, children } = &mut *feeder.state.lock();
-        let Some(child) = children.get_mut(&self.child).filter(|child| child.epoch == epoch) else {
+        let Some(child) =
+            children.get_mut(&self.child).filter(|child| child.connection == connection)
+        else {
             return Polled::default();
         };
 

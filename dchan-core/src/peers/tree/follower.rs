@@ -27,7 +27,7 @@ use tokio_util::sync::CancellationToken;
 use super::{Feeder, FollowerKey};
 use crate::{
     NodeId,
-    lane::Epoch,
+    id::ConnectionNumber,
     link::Outbox,
     peers::{Peer, Shared, call_back::OtherPeers},
     tree::{ReceivedReferences, Rules, StreamLog},
@@ -40,7 +40,7 @@ pub(super) struct Follower {
     stream: StreamId,
     ticket: Ticket,
     /// The connection to the origin, with which the follower ends.
-    epoch: Epoch,
+    connection: ConnectionNumber,
     origin: Weak<Outbox>,
     shared: Arc<Shared>,
     feeder: Arc<Feeder>,
@@ -81,7 +81,7 @@ impl Follower {
         let follower = Arc::new(Self {
             stream: StreamId { origin: origin.id, number: ticket.stream },
             ticket,
-            epoch: outbox.epoch,
+            connection: outbox.connection,
             origin: Arc::downgrade(outbox),
             state: Mutex::new(State { confirmed: log.head(), ..State::default() }),
             feeder: Feeder::new(log, Some(shared.counters.streams.clone())),
@@ -102,7 +102,7 @@ impl Follower {
     }
 
     pub(super) fn key(&self) -> FollowerKey {
-        FollowerKey { origin: self.stream.origin, epoch: self.epoch, ticket: self.ticket }
+        FollowerKey { origin: self.stream.origin, connection: self.connection, ticket: self.ticket }
     }
 
     pub(super) fn feeder(&self) -> Arc<Feeder> {
@@ -275,7 +275,7 @@ impl Follower {
             let failures = peer.failed_dials();
             while !peer.is_up() && peer.failed_dials() == failures {
                 peer.dial_if_wanted();
-                let _late = timeout(tick, up.wait_for(|up| *up != 0)).await;
+                let _late = timeout(tick, up.wait_for(|up| *up != ConnectionNumber::NONE)).await;
             }
             let Some(outbox) = peer.direct_outbox() else {
                 return;
@@ -283,7 +283,7 @@ impl Follower {
 
             let subscription = self.subscribe(&outbox);
             drop(outbox);
-            let _ended = up.wait_for(|up| *up != subscription.epoch).await;
+            let _ended = up.wait_for(|up| *up != subscription.connection).await;
         }
     }
 
@@ -320,7 +320,11 @@ impl Follower {
     fn subscribe(&self, parent: &Arc<Outbox>) -> Subscription {
         let from = self.feeder.with_log(|log| log.head());
         parent.control(Control::Tree(TreeNote::Subscribe(self.stream, from)));
-        Subscription { stream: self.stream, epoch: parent.epoch, parent: Arc::downgrade(parent) }
+        Subscription {
+            stream: self.stream,
+            connection: parent.connection,
+            parent: Arc::downgrade(parent),
+        }
     }
 }
 
@@ -333,7 +337,7 @@ impl Drop for Follower {
 /// Unsubscribes from a parent when it is dropped.
 struct Subscription {
     stream: StreamId,
-    epoch: Epoch,
+    connection: ConnectionNumber,
     parent: Weak<Outbox>,
 }
 

@@ -6,8 +6,7 @@
 //! The *origin* is the node that broadcasts. A follower gets the stream in *parts* from its *parent*, which is the
 //! origin or another follower. The origin's lanes then send it *references*, which name a range of the stream in place
 //! of the bytes. The origin sends *orders*, and a follower answers with a *status*. Both carry a *ticket*, which tells
-//! one stay of a node in the stream, from `Join` to `Leave`, from the next. An *epoch* is the number of a connection to
-//! a peer.
+//! one stay of a node in the stream, from `Join` to `Leave`, from the next.
 //!
 //! The locks here come after a lane's lock and before an outbox's: first [`Streams`] or a [`Source`], then a follower,
 //! then a feeder.
@@ -33,7 +32,7 @@ use self::{feeder::Feeder, follower::Follower};
 use super::Peer;
 use crate::{
     Breach, NodeId,
-    lane::Epoch,
+    id::ConnectionNumber,
     link::ProtocolError,
     tree::StreamLog,
     wire::{Control, Order, Part, Reference, Status, StreamId, Ticket, TreeNote},
@@ -59,16 +58,18 @@ pub(super) struct Streams {
 struct FollowerKey {
     origin: NodeId,
     /// The connection to the origin.
-    epoch: Epoch,
+    connection: ConnectionNumber,
     ticket: Ticket,
 }
 
 impl FollowerKey {
     /// The keys of the followers of one origin in its connections up to `last`.
-    fn all_of(origin: NodeId, last: Epoch) -> RangeInclusive<Self> {
+    fn all_of(origin: NodeId, last: ConnectionNumber) -> RangeInclusive<Self> {
         let lowest = Ticket { stream: 0, serial: 0 };
         let highest = Ticket { stream: u64::MAX, serial: u64::MAX };
-        Self { origin, epoch: 0, ticket: lowest }..=Self { origin, epoch: last, ticket: highest }
+
+        let first = Self { origin, connection: ConnectionNumber::NONE, ticket: lowest };
+        first..=Self { origin, connection: last, ticket: highest }
     }
 }
 
@@ -87,10 +88,10 @@ impl Streams {
     }
 
     /// The follower with the newest ticket for a stream. Earlier ones only wait for their last references.
-    fn newest(&self, stream: StreamId, epoch: Epoch) -> Option<Arc<Follower>> {
+    fn newest(&self, stream: StreamId, connection: ConnectionNumber) -> Option<Arc<Follower>> {
         let key = |serial| FollowerKey {
             origin: stream.origin,
-            epoch,
+            connection,
             ticket: Ticket { stream: stream.number, serial },
         };
         let followers = self.followers.lock();
@@ -98,10 +99,16 @@ impl Streams {
         Some(newest.clone())
     }
 
-    /// Passes an order from the connection `epoch` to its follower. `Join` creates that follower, and any other order
-    /// without a follower is ignored.
-    fn on_order(&self, origin: &Arc<Peer>, epoch: Epoch, ticket: Ticket, order: Order) {
-        let key = FollowerKey { origin: origin.id, epoch, ticket };
+    /// Passes an order from `connection` to its follower. `Join` creates that follower, and any other order without a
+    /// follower is ignored.
+    fn on_order(
+        &self,
+        origin: &Arc<Peer>,
+        connection: ConnectionNumber,
+        ticket: Ticket,
+        order: Order,
+    ) {
+        let key = FollowerKey { origin: origin.id, connection, ticket };
         let mut followers = self.followers.lock();
         if let Some(follower) = followers.get(&key).cloned() {
             drop(followers);
@@ -113,11 +120,11 @@ impl Streams {
             return;
         };
         // The connection is checked under the lock, so that nothing is added after its followers were dropped.
-        let Some(outbox) = origin.outbox_of(epoch) else {
+        let Some(outbox) = origin.outbox_of(connection) else {
             return;
         };
 
-        let followed = followers.range(FollowerKey::all_of(origin.id, epoch)).count();
+        let followed = followers.range(FollowerKey::all_of(origin.id, connection)).count();
         let status = if followed < MAX_FOLLOWED_STREAMS {
             let log = StreamLog::new(from, digest);
             followers.insert(key, Follower::start(origin, &outbox, ticket, log, &self.memory));
@@ -136,7 +143,7 @@ impl Streams {
     }
 
     /// Stops and drops the followers of `origin` in its connections up to `last`.
-    fn drop_followers(&self, origin: NodeId, last: Epoch) {
+    fn drop_followers(&self, origin: NodeId, last: ConnectionNumber) {
         let mut followers = self.followers.lock();
         let ended = followers.range(FollowerKey::all_of(origin, last));
         let keys: Vec<_> = ended.map(|(key, _)| *key).collect();
@@ -150,7 +157,7 @@ impl Streams {
 
 impl Peer {
     /// Handles a note from the peer. A note about a stream that has ended here is ignored.
-    pub(super) fn on_tree_note(self: &Arc<Self>, epoch: Epoch, note: TreeNote) {
+    pub(super) fn on_tree_note(self: &Arc<Self>, connection: ConnectionNumber, note: TreeNote) {
         let Some(others) = self.others.upgrade() else {
             return;
         };
@@ -158,7 +165,7 @@ impl Peer {
 
         match note {
             // The peer is the origin.
-            TreeNote::Order(ticket, order) => streams.on_order(self, epoch, ticket, order),
+            TreeNote::Order(ticket, order) => streams.on_order(self, connection, ticket, order),
             // The peer is a follower, and this node the origin.
             TreeNote::Status(ticket, status) => {
                 if let Some(source) = streams.source(ticket.stream) {
@@ -168,14 +175,14 @@ impl Peer {
             // The peer is a child of this node.
             TreeNote::Subscribe(stream, from) => {
                 if let Some(feeder) = self.feeder_of(stream)
-                    && let Some(outbox) = self.outbox_of(epoch)
+                    && let Some(outbox) = self.outbox_of(connection)
                 {
                     feeder.subscribe(self.id, &outbox, from);
                 }
             }
             TreeNote::Unsubscribe(stream) => {
                 if let Some(feeder) = self.feeder_of(stream) {
-                    feeder.unsubscribe(self.id, epoch);
+                    feeder.unsubscribe(self.id, connection);
                 }
             }
         }
@@ -197,8 +204,8 @@ impl Peer {
     /// This node's current follower of a stream. The origin of the stream need not be this peer.
     fn follower_of(&self, stream: StreamId) -> Option<Arc<Follower>> {
         let others = self.others.upgrade()?;
-        let origin_epoch = others.get(stream.origin)?.epoch();
-        others.streams().newest(stream, origin_epoch)
+        let connection = others.get(stream.origin)?.connection();
+        others.streams().newest(stream, connection)
     }
 
     /// Handles a part of a stream. It is ignored unless the peer is this node's parent for that stream.
@@ -214,7 +221,7 @@ impl Peer {
     /// same range.
     pub(super) fn resolve(
         &self,
-        epoch: Epoch,
+        connection: ConnectionNumber,
         reference: &Reference,
         is_chunk: bool,
     ) -> Result<Option<Bytes>, ProtocolError> {
@@ -223,10 +230,10 @@ impl Peer {
         };
         let streams = others.streams();
 
-        let key = FollowerKey { origin: self.id, epoch, ticket: reference.ticket };
+        let key = FollowerKey { origin: self.id, connection, ticket: reference.ticket };
         let Some(follower) = streams.follower(key) else {
             // Followers end with their connection, so only a reference in the current one is a violation.
-            return match self.outbox_of(epoch) {
+            return match self.outbox_of(connection) {
                 Some(_) => Err(unresolved(reference)),
                 None => Ok(None),
             };
@@ -239,7 +246,7 @@ impl Peer {
 
     /// Stops following the peer's streams in its connections up to `last`. A frame whose reference comes later is
     /// dropped. Call this after the lanes were detached, so that they ignore the frames behind that gap too.
-    pub(super) fn drop_followers(&self, last: Epoch) {
+    pub(super) fn drop_followers(&self, last: ConnectionNumber) {
         if let Some(others) = self.others.upgrade() {
             others.streams().drop_followers(self.id, last);
         }

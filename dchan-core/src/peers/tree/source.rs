@@ -31,7 +31,8 @@ use self::pending::Pending;
 use super::Feeder;
 use crate::{
     LaneId, Namespace, NodeId,
-    lane::{Carriage, Carrier, EncodedOnce, Epoch, SharedMessage, Slice},
+    id::ConnectionNumber,
+    lane::{Carriage, Carrier, EncodedOnce, SharedMessage, Slice},
     link::Outbox,
     peers::{OutLane, Shared, call_back::OtherPeers},
     tree::{Demand, Exit, Plan, Rules, SentReferences, StreamLog},
@@ -83,7 +84,7 @@ struct State {
 #[derive(Debug)]
 struct Follower {
     ticket: Ticket,
-    epoch: Epoch,
+    connection: ConnectionNumber,
     outbox: Weak<Outbox>,
     references: SentReferences,
     /// The lanes that wait for the next confirmation.
@@ -312,15 +313,14 @@ impl Source {
         self.shared.started.elapsed()
     }
 
-    /// Returns what chooses between bytes and references for a lane, while the connection with the number `epoch`
-    /// fetches its frames.
+    /// Returns what chooses between bytes and references for a lane, while `connection` fetches its frames.
     pub(in crate::peers) fn carrier<'a>(
         &'a self,
         lane: &'a OutLane,
         handle: &'a Weak<OutLane>,
-        epoch: Epoch,
+        connection: ConnectionNumber,
     ) -> impl Carrier {
-        LaneCarrier { source: self, lane, handle, epoch }
+        LaneCarrier { source: self, lane, handle, connection }
     }
 }
 
@@ -344,7 +344,7 @@ struct LaneCarrier<'a> {
     lane: &'a OutLane,
     /// Wakes the lane if it has to wait.
     handle: &'a Weak<OutLane>,
-    epoch: Epoch,
+    connection: ConnectionNumber,
 }
 
 impl Carrier for LaneCarrier<'_> {
@@ -363,7 +363,9 @@ impl Carrier for LaneCarrier<'_> {
 
         // A node gets references only if it follows the stream in the connection that polls the lane.
         let node = self.lane.node;
-        let follower = followers.get_mut(&node).filter(|follower| follower.epoch == self.epoch);
+        let follower = followers
+            .get_mut(&node)
+            .filter(|follower| follower.connection == self.connection);
         let (Some(follower), Some(confirmed)) = (follower, plan.confirmed(node)) else {
             return Carriage::Direct(slices.count());
         };

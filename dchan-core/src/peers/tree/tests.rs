@@ -9,6 +9,7 @@ use crate::{
 };
 
 const ORIGIN: NodeId = NodeId(9);
+const FIRST: ConnectionNumber = ConnectionNumber(1);
 const TICKET: Ticket = Ticket { stream: 1, serial: 1 };
 const STREAM: StreamId = StreamId { origin: ORIGIN, number: 1 };
 const BUDGET: u64 = 64 << 10;
@@ -19,7 +20,7 @@ async fn following() -> (Node, Arc<Peer>) {
     let node = node_with(&network, &list, "a:1", |config| config.limits.retained = BUDGET).await;
     let origin = linked(&node, ORIGIN);
     for order in [Order::Join { from: 0, digest: Digest::default() }, Order::Parent(ORIGIN)] {
-        origin.on_tree_note(1, TreeNote::Order(TICKET, order));
+        origin.on_tree_note(FIRST, TreeNote::Order(TICKET, order));
     }
     (node, origin)
 }
@@ -33,7 +34,7 @@ fn linked(node: &Node, id: NodeId) -> Arc<Peer> {
 
 fn send_part(from: &Arc<Peer>, offset: u64) {
     let payload = Part::new(STREAM, offset, &[7; 1000]).payload().clone();
-    from.on_frame(1, Frame::new(LaneId::STREAMS, payload)).unwrap();
+    from.on_frame(FIRST, Frame::new(LaneId::STREAMS, payload)).unwrap();
 }
 
 fn held(node: &Node) -> u64 {
@@ -47,7 +48,7 @@ async fn parts_count_only_from_the_parent_and_within_the_budget() {
     assert_eq!(held(&node), 0);
     (0..1000).for_each(|n| send_part(&origin, n * 1000));
     assert!((BUDGET..BUDGET + 3000).contains(&held(&node)), "{} bytes", held(&node));
-    origin.on_tree_note(1, TreeNote::Order(TICKET, Order::Leave { references: 0 }));
+    origin.on_tree_note(FIRST, TreeNote::Order(TICKET, Order::Leave { references: 0 }));
     tokio::task::yield_now().await;
     assert_eq!(held(&node), 0);
 }
@@ -61,7 +62,7 @@ async fn a_reference_to_bytes_that_are_not_here_is_a_violation() {
     let unknown = Ticket { serial: 2, ..TICKET };
     for (ticket, offset, len) in [(TICKET, 999, 2), (TICKET, u64::MAX, 2), (unknown, 0, 2)] {
         let frame = Reference { ticket, is_odd_round: false, offset, len }.frame(&header);
-        let error = origin.on_frame(1, Frame::new(LaneId::FIRST, frame)).unwrap_err();
+        let error = origin.on_frame(FIRST, Frame::new(LaneId::FIRST, frame)).unwrap_err();
         assert_eq!(error.kind, Breach::Future);
     }
 }
@@ -72,10 +73,10 @@ async fn a_peer_starts_a_limited_number_of_followers_which_end_with_its_connecti
     let before = node.tasks() - 1;
     for stream in 0..3000 {
         let join = Order::Join { from: 0, digest: Digest::default() };
-        origin.on_tree_note(1, TreeNote::Order(Ticket { stream, serial: 1 }, join));
+        origin.on_tree_note(FIRST, TreeNote::Order(Ticket { stream, serial: 1 }, join));
     }
     assert_eq!(node.tasks(), before + MAX_FOLLOWED_STREAMS);
-    origin.drop_followers(1);
+    origin.drop_followers(FIRST);
     dchan_test_support::Wait::at_most(std::time::Duration::from_secs(9))
         .until("the followers have ended", || node.tasks() <= before)
         .await;

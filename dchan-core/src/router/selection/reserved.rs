@@ -1,13 +1,13 @@
 //! Permits: credit that is reserved for a later message.
 //!
-//! Credit belongs to one connection, which its `Epoch` numbers. A worker's credit is its *slots*, one for each job that
-//! it can run at a time. A permit reserves none of them: see `Reserved::Nothing`.
+//! Credit belongs to one connection. A worker's credit is its *slots*, one for each job that it can run at a time. A
+//! permit reserves none of them: see `Reserved::Nothing`.
 
 use std::sync::Arc;
 
 use super::{Outgoing, Put, Unassigned};
 use crate::{
-    lane::Epoch,
+    id::ConnectionNumber,
     peers::{LaneOwner, OutLane},
     router::{
         Route, Router,
@@ -17,14 +17,11 @@ use crate::{
     },
 };
 
-/// The epoch of credit in a lane within this process, which has no connection.
-const NO_CONNECTION: Epoch = 0;
-
 /// The reservation behind a permit, which guarantees that one message will be accepted.
 #[derive(Clone)]
 pub(crate) enum Reserved {
-    /// One message of credit of a lane, granted in connection `epoch`.
-    Credit { route: Route, epoch: Epoch },
+    /// One message of credit of a lane, granted in `connection`. A lane within this process has none.
+    Credit { route: Route, connection: ConnectionNumber },
     /// No reservation: a worker had a free slot. Slots are not reserved, because the message may never come. If the
     /// slot is taken by then, the message waits in the backlog.
     Nothing,
@@ -88,8 +85,8 @@ impl Router {
                 }
 
                 out.on_credit_used();
-                let epoch = out.lane.reserve();
-                Some(Reserved::Credit { route: route.clone(), epoch })
+                let connection = out.lane.reserve();
+                Some(Reserved::Credit { route: route.clone(), connection })
             }),
             Route::Local(lane) if lane.leads_to_worker() => {
                 let has_slot = lane.may_claim_or_ask(claim);
@@ -97,7 +94,10 @@ impl Router {
             }
             Route::Local(lane) => {
                 let is_reserved = lane.try_reserve(claim);
-                is_reserved.then(|| Reserved::Credit { route: route.clone(), epoch: NO_CONNECTION })
+                is_reserved.then(|| Reserved::Credit {
+                    route: route.clone(),
+                    connection: ConnectionNumber::NONE,
+                })
             }
         }
     }
@@ -119,12 +119,12 @@ impl Router {
             self.unreserve(reserved);
             return Err(Unassigned::Closed);
         }
-        let Reserved::Credit { route, epoch } = reserved else {
+        let Reserved::Credit { route, connection } = reserved else {
             return self.assign_or_keep(message);
         };
 
         let put = match route {
-            Route::Remote(lane) => self.put_with_permit(lane, *epoch, message),
+            Route::Remote(lane) => self.put_with_permit(lane, *connection, message),
             Route::Local(lane) => match message.measure(self.max_message) {
                 Some(bytes) => {
                     lane.put(message, bytes, CreditSource::Permit, None).map(|()| Put::Accepted)
@@ -144,17 +144,17 @@ impl Router {
         message.result_of_put(put)
     }
 
-    /// Puts a message into a lane with the credit that a permit has reserved in connection `epoch`. If that connection
-    /// has ended, the message waits in the lane for new credit. Returns `None` if the lane accepts no more messages. If
-    /// the message cannot be encoded or is too large, this sets its `fault`.
+    /// Puts a message into a lane with the credit that a permit has reserved in `connection`. If that connection has
+    /// ended, the message waits in the lane for new credit. Returns `None` if the lane accepts no more messages. If the
+    /// message cannot be encoded or is too large, this sets its `fault`.
     fn put_with_permit(
         &self,
         lane: &Arc<OutLane>,
-        epoch: Epoch,
+        connection: ConnectionNumber,
         message: &mut Outgoing,
     ) -> Option<Put> {
         let put = lane.send_with_permit(|out| {
-            out.lane.unreserve(epoch);
+            out.lane.unreserve(connection);
             if !out.lane.is_open() {
                 return None;
             }
@@ -189,8 +189,8 @@ impl Router {
         }
 
         match reserved {
-            Reserved::Credit { route: Route::Remote(lane), epoch } => {
-                lane.update(|out| out.lane.unreserve(*epoch));
+            Reserved::Credit { route: Route::Remote(lane), connection } => {
+                lane.update(|out| out.lane.unreserve(*connection));
                 self.changed(lane);
             }
             Reserved::Credit { route: Route::Local(lane), .. } => lane.release(self),

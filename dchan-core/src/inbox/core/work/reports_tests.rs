@@ -17,15 +17,15 @@ const LANE: LaneId = LaneId(17);
 struct Silent;
 
 impl Upstream for Silent {
-    fn kind(&self, _: Epoch, _: LaneId, _: ReceiverKind) {}
-    fn resumed(&self, _: Epoch, _: Resumed) {}
-    fn credit(&self, _: Epoch, _: Credit) {}
-    fn send_credit(&self, _: Epoch, _: LaneId) {}
-    fn piggyback_credit(&self, _: Epoch, _: LaneId) {}
-    fn stop(&self, _: Epoch, _: LaneId) {}
-    fn report(&self, _: Epoch, _: Report) {}
-    fn closed(&self, _: Epoch, _: Closed) {}
-    fn done_late(&self, _: Epoch, _: LaneId, _: &RangeSet<u64>) {}
+    fn kind(&self, _: ConnectionNumber, _: LaneId, _: ReceiverKind) {}
+    fn resumed(&self, _: ConnectionNumber, _: Resumed) {}
+    fn credit(&self, _: ConnectionNumber, _: Credit) {}
+    fn send_credit(&self, _: ConnectionNumber, _: LaneId) {}
+    fn piggyback_credit(&self, _: ConnectionNumber, _: LaneId) {}
+    fn stop(&self, _: ConnectionNumber, _: LaneId) {}
+    fn report(&self, _: ConnectionNumber, _: Report) {}
+    fn closed(&self, _: ConnectionNumber, _: Closed) {}
+    fn done_late(&self, _: ConnectionNumber, _: LaneId, _: &RangeSet<u64>) {}
     fn is_late(&self, _: LaneId, _: u64) -> bool {
         false
     }
@@ -59,13 +59,13 @@ fn done(core: &mut Core, account: AccountId, number: u64) -> u64 {
 fn no_report_overtakes_those_that_the_last_connection_has_lost() {
     let (inbox, source, attach) = worker();
     inbox.with(|core| {
-        let account = core.open(source, 1, &attach).unwrap();
+        let account = core.open(source, ConnectionNumber(1), &attach).unwrap();
         let first = done(core, account, 0);
-        assert_eq!(core.reports(account, LANE, 1).len(), 1);
+        assert_eq!(core.reports(account, LANE, ConnectionNumber(1)).len(), 1);
 
-        core.attach(account, 2, &attach);
+        core.attach(account, ConnectionNumber(2), &attach);
         let second = done(core, account, 1);
-        assert_eq!(due_reports(core, account, 2), [0, first, second]);
+        assert_eq!(due_reports(core, account, ConnectionNumber(2)), [0, first, second]);
     });
 }
 
@@ -74,18 +74,18 @@ fn no_report_overtakes_those_that_the_last_connection_has_lost() {
 fn a_lane_that_ends_right_after_it_was_resumed_gets_its_reports() {
     let (inbox, source, attach) = worker();
     inbox.with(|core| {
-        let account = core.open(source, 1, &attach).unwrap();
+        let account = core.open(source, ConnectionNumber(1), &attach).unwrap();
         let report = done(core, account, 0);
-        core.attach(account, 2, &attach);
-        core.on_fin(account, 2);
-        assert_eq!(due_reports(core, account, 2), [0, report]);
+        core.attach(account, ConnectionNumber(2), &attach);
+        core.on_fin(account, ConnectionNumber(2));
+        assert_eq!(due_reports(core, account, ConnectionNumber(2)), [0, report]);
     });
 }
 
-/// The numbers of the reports that the writer of the connection `epoch` would send now.
-fn due_reports(core: &mut Core, account: AccountId, epoch: Epoch) -> Vec<u64> {
+/// The numbers of the reports that the writer of `connection` would send now.
+fn due_reports(core: &mut Core, account: AccountId, connection: ConnectionNumber) -> Vec<u64> {
     let mut numbers = Vec::new();
-    for control in core.due(account, LANE, epoch) {
+    for control in core.due(account, LANE, connection) {
         if let Control::Report(report) = control {
             numbers.push(report.number);
         }

@@ -72,8 +72,8 @@ impl World {
         for s in 0..rules.senders {
             let link = self.link(s, r);
             link.lose_frames();
-            link.newest += 1;
-            link.receiver_epoch = link.newest;
+            link.newest = link.newest.next();
+            link.receiver_connection = link.newest;
         }
     }
 }

@@ -30,9 +30,9 @@ impl World {
         self.faults.timeouts -= 1;
         self.senders[s].lanes.get_mut(&lane).unwrap().out.detach();
         self.lane_dies(rules, s, lane);
-        let epoch = self.links[&(s, self.senders[s].lanes[&lane].r)].sender_epoch;
+        let connection = self.links[&(s, self.senders[s].lanes[&lane].r)].sender_connection;
         let state = self.senders[s].lanes.get_mut(&lane).unwrap();
-        (state.stub, state.stub_said) = (true, epoch);
+        (state.stub, state.stub_said) = (true, connection);
     }
 
     /// Applies an acknowledgement to a lane, unless that is gone.

@@ -158,7 +158,11 @@ impl Source {
                 continue;
             };
 
-            if surveyed.outbox.as_ref().is_some_and(|outbox| outbox.epoch == follower.epoch) {
+            if surveyed
+                .outbox
+                .as_ref()
+                .is_some_and(|outbox| outbox.connection == follower.connection)
+            {
                 state.plan.set_may_miss(*node, surveyed.may_miss);
             } else {
                 exits.push((*node, Exit::Lost));
@@ -208,7 +212,7 @@ impl Source {
         state.last_serial += 1;
         let follower = Follower {
             ticket: Ticket { stream: self.stream.number, serial: state.last_serial },
-            epoch: outbox.epoch,
+            connection: outbox.connection,
             outbox: Arc::downgrade(outbox),
             references: SentReferences::new(from),
             waiting: BTreeMap::new(),
