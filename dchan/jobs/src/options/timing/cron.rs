@@ -257,6 +257,33 @@ mod tests {
     }
 
     #[test]
+    fn the_expressions_of_the_manual_have_their_ticks() {
+        // That is a Friday.
+        let start = millis("2027-01-08T12:00Z");
+        for (expression, ticks) in [
+            ("0 3 * * *", ["01-09T03:00", "01-10T03:00", "01-11T03:00"]),
+            ("@daily", ["01-09T00:00", "01-10T00:00", "01-11T00:00"]),
+            ("0 0 9 * * 2", ["01-12T09:00", "01-19T09:00", "01-26T09:00"]),
+            ("0 9 * * MON", ["01-11T09:00", "01-18T09:00", "01-25T09:00"]),
+            ("0 9 * February Monday", ["02-01T09:00", "02-08T09:00", "02-15T09:00"]),
+            ("0 9 * * 0", ["01-10T09:00", "01-17T09:00", "01-24T09:00"]),
+            ("0 9 * * 7", ["01-10T09:00", "01-17T09:00", "01-24T09:00"]),
+            ("0 9 * * FRI-MON", ["01-09T09:00", "01-10T09:00", "01-11T09:00"]),
+            ("0 9 11-16 * +FRI-MON", ["01-11T09:00", "01-15T09:00", "01-16T09:00"]),
+            ("5/15 * * * *", ["01-08T12:05", "01-08T12:20", "01-08T12:35"]),
+            ("0 9 13 * MON", ["01-11T09:00", "01-13T09:00", "01-18T09:00"]),
+            ("0 9 1-7 * +MON", ["02-01T09:00", "03-01T09:00", "04-05T09:00"]),
+        ] {
+            let cron = Cron::new(expression).unwrap();
+            let mut time = start;
+            for tick in ticks {
+                time = cron.next_after_millis(time).unwrap();
+                assert_eq!(time, millis(&format!("2027-{tick}Z")), "{expression}");
+            }
+        }
+    }
+
+    #[test]
     fn invalid_expressions_and_zones_are_refused_with_the_reason() {
         for invalid in ["", "* * * *", "61 * * * *", "0 3 * * * * 2030", "é * * * *", "*/0 * * * *"]
         {
@@ -309,6 +336,7 @@ mod tests {
             ("0 22-4/3 * * *", "0 22,1,4 * * *"),
             ("0 0 12 * * ? *", "0 0 12 * * ?"),
             ("0 9 * * mon", "0 9 * * mon"),
+            ("0 9 * * Sat-Sun", "0 9 * * Sat-Sun"),
         ] {
             assert_eq!(&*Cron::new(written).unwrap().expression, stored);
         }

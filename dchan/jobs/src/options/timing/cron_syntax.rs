@@ -1,7 +1,8 @@
-//! Reads cron expressions as people write them for other schedulers.
+//! Reads cron expressions, with the crate croner.
 //!
-//! The founders store an expression as text, and parse it with the crate croner. So a form that croner refuses is
-//! rewritten into one that it takes. An expression that it takes keeps its text and its meaning.
+//! The founders store an expression as text, in the forms that croner takes. It has no whole names and no ranges that
+//! wrap. It takes `0/15` only as an option, and would then tick unlike `*/15` when the clocks change. So these three
+//! forms are spelled out before croner sees them.
 
 use croner::parser::{CronParser, FixedTimeRule, Year};
 
@@ -45,15 +46,34 @@ const FIELDS: [Field; 6] = [
 
 /// Returns the text to store and its meaning, or what is wrong.
 pub(super) fn parse(expression: &str) -> Result<(String, croner::Cron), String> {
-    let mut texts: Vec<_> = expression.split_whitespace().collect();
-    let joined = texts.join(" ");
-    let refusal = match parse_strictly(&joined) {
-        Ok(parsed) => return Ok((joined, parsed)),
-        Err(refusal) => refusal,
-    };
+    let words: Vec<_> = expression.split_whitespace().collect();
+    let written = words.join(" ");
+    if let [name] = words[..]
+        && name.starts_with('@')
+        && !name.eq_ignore_ascii_case("@every")
+    {
+        let parsed = parse_strictly(name)?;
+        return Ok((written, parsed));
+    }
 
-    // These forms of other schedulers cannot be rewritten, so the error says what to do instead.
-    let first = texts.first().map(|first| first.to_ascii_uppercase()).unwrap_or_default();
+    let texts = field_texts(&words)?;
+    let rewritten: Vec<_> = with_fields(texts).map(|(field, text)| field.rewrite(text)).collect();
+    let rewritten = rewritten.join(" ");
+    let parsed = parse_strictly(&rewritten).map_err(|why| describe_fields(texts).unwrap_or(why))?;
+
+    // Another text would count as a change of the schedule, so the author's case is kept where it can be.
+    let stored = if rewritten.eq_ignore_ascii_case(&written) {
+        written
+    } else {
+        rewritten
+    };
+    Ok((stored, parsed))
+}
+
+/// Returns the five or six fields among the words of an expression. For a form of another scheduler, the error says
+/// what to do instead.
+fn field_texts<'a>(words: &'a [&'a str]) -> Result<&'a [&'a str], String> {
+    let first = words.first().map(|first| first.to_ascii_uppercase()).unwrap_or_default();
     if first.starts_with("CRON_TZ=") || first.starts_with("TZ=") {
         return Err("the time zone is no part of it: set that with `--zone` or `Cron::zone`".into());
     }
@@ -61,31 +81,29 @@ pub(super) fn parse(expression: &str) -> Result<(String, croner::Cron), String> 
         return Err("an interval is none: use `--every` or `dchan::every`".into());
     }
 
-    match texts[..] {
-        [_] if first.starts_with('@') => return Err(refusal),
+    match words {
         // A seventh field is the year, and "any year" can be left out.
-        [_, _, _, _, _, _, "*"] => {
-            texts.pop();
-        }
+        [_, _, _, _, _, _, "*"] => Ok(&words[..6]),
         // `?` belongs in a day field. In these places, it shows that the first field is the minute, and the last a year.
         [_, _, _, _, "?", _] | [_, _, "?", _, _, _] | [_, _, _, _, _, _, _] => {
-            return Err("it cannot have a year, and a sixth field is the second, in front".into());
+            Err("it cannot have a year, and a sixth field is the second, in front".into())
         }
-        [_, _, _, _, _] | [_, _, _, _, _, _] => {}
-        _ => return Err(format!("it has {} fields", texts.len())),
+        [_, _, _, _, _] | [_, _, _, _, _, _] => Ok(words),
+        _ => Err(format!("it has {} fields", words.len())),
     }
+}
 
-    // Each field is first parsed alone, among wildcards, so that an error can name it.
-    let rewritten: Vec<_> = with_fields(&texts).map(|(field, text)| field.rewrite(text)).collect();
-    for (at, (field, text)) in with_fields(&texts).enumerate() {
+/// Says what is wrong with the first invalid field. croner does not name it, so each is parsed alone among wildcards.
+fn describe_fields(texts: &[&str]) -> Option<String> {
+    for (at, (field, text)) in with_fields(texts).enumerate() {
+        let rewritten = field.rewrite(text);
         let mut alone = vec!["*"; texts.len()];
-        alone[at] = &rewritten[at];
-        parse_strictly(&alone.join(" ")).map_err(|why| field.describe(text, &why))?;
+        alone[at] = &rewritten;
+        if let Err(why) = parse_strictly(&alone.join(" ")) {
+            return Some(field.describe(text, &why));
+        }
     }
-
-    let joined = rewritten.join(" ");
-    let parsed = parse_strictly(&joined)?;
-    Ok((joined, parsed))
+    None
 }
 
 /// Returns the meaning of an expression that any release has stored.
@@ -148,7 +166,7 @@ impl Field {
         let (range, step) = item.split_once('/').unwrap_or((item, "1"));
         let step: usize = step.parse().ok().filter(|step| *step > 0)?;
 
-        let Some((start, end)) = range.split_once('-') else {
+        if !range.contains('-') {
             // A single value without a step stays as it is.
             if range == item {
                 return None;
@@ -160,13 +178,9 @@ impl Field {
                 return Some(format!("*/{step}"));
             }
             return Some(format!("{start}-{}/{step}", self.last));
-        };
-
-        let start = self.value(start)?;
-        let end = self.value(end)?;
-        if start <= end {
-            return None;
         }
+
+        let (start, end) = self.wrapping_range(range)?;
 
         // Schedulers disagree on steps across the end of a week, a month or a year.
         let is_date = self.name == DAY.name || !self.names.is_empty();
@@ -181,6 +195,19 @@ impl Field {
         let values = (start..=self.last).chain(self.first..=end).step_by(step);
         let values: Vec<_> = values.map(|value| value.to_string()).collect();
         Some(values.join(","))
+    }
+
+    /// Returns the start and the end of a range, if it wraps.
+    fn wrapping_range(&self, range: &str) -> Option<(u32, u32)> {
+        let (start, end) = range.split_once('-')?;
+        // At the end of a range, croner reads Sunday as 7.
+        if end == "SUN" {
+            return None;
+        }
+
+        let start = self.value(start)?;
+        let end = self.value(end)?;
+        (start > end).then_some((start, end))
     }
 
     /// Reads a number or a short name. Sunday may also be 7.
@@ -216,11 +243,11 @@ impl Field {
 
     /// Explains a range that some schedulers take, and that is not rewritten.
     fn refuse_range(&self, item: &str) -> Option<&'static str> {
-        let (start, end) = item.split('/').next()?.split_once('-')?;
-        if end == "L" && self.name == DAY.name {
+        let range = item.split('/').next()?;
+        if range.ends_with("-L") && self.name == DAY.name {
             return Some("a range cannot end with `L`: write 31");
         }
-        let wraps = self.value(start)? > self.value(end)?;
-        wraps.then_some("schedulers disagree on steps in a range that wraps: list the values")
+        self.wrapping_range(range)?;
+        Some("schedulers disagree on steps in a range that wraps: list the values")
     }
 }
