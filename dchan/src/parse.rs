@@ -6,11 +6,13 @@ use std::{
 };
 
 use dchan_core::JobId;
+use jiff::{Span, SpanRelativeTo};
 
 /// The longest time that is accepted, because clocks can count no further.
 const MAX: Duration = Duration::from_millis(u64::MAX);
 
-const EXPECTED: &str = "expected a time such as 30s, 500ms, 5m, 1.5h, 1h30m, 2d or 1w";
+const EXPECTED: &str = "expected a time such as 30s, 500ms, 5m, 1.5h, 1h30m, 2d or 1w, \
+                        with its units in lower case and from the largest down";
 
 /// Parses a time above 0, as [`delay`] does.
 pub fn duration(text: &str) -> Result<Duration, String> {
@@ -32,56 +34,43 @@ pub fn age(text: &str) -> Result<Duration, String> {
 /// Parses a time, such as `0`, `500ms`, `5 min`, `1.5h`, `1h30m` or `PT5M`. A number without a unit is in seconds.
 pub fn delay(text: &str) -> Result<Duration, String> {
     let text = text.trim();
-    if let Some(period) = text.strip_prefix('P') {
-        return delay(&from_iso(period)?);
-    }
+    let unit = text.trim_start_matches(is_part_of_number);
+    let number = &text[..text.len() - unit.len()];
 
-    if text.split(|char: char| !char.is_alphabetic()).any(|unit| unit == "M") {
-        return Err("`M` is ambiguous: write `m` for minutes, or `months`".into());
-    }
-    // humantime would read `1 30m` as `130m`.
-    if has_adjacent_numbers(text) {
-        return Err(format!("each number needs a unit: {EXPECTED}"));
-    }
-
-    let unit = if text.chars().all(is_part_of_number) { "s" } else { "" };
-    match humantime::parse_duration(&format!("{text}{unit}")) {
-        Ok(time) if time <= MAX => Ok(time),
-        Ok(_) | Err(humantime::DurationError::NumberOverflow) => {
-            Err("expected a shorter time, or one with fewer decimals".into())
-        }
-        Err(_) => Err(EXPECTED.into()),
-    }
+    // jiff reads neither a number without a unit, nor a fraction of a day or a week.
+    let seconds_in_unit = match unit.trim_start() {
+        "" => 1,
+        "d" | "day" | "days" => 24 * 3600,
+        "w" | "week" | "weeks" => 7 * 24 * 3600,
+        _ => return span(text),
+    };
+    span(&format!("{number}s"))?
+        .checked_mul(seconds_in_unit)
+        .filter(|time| *time <= MAX)
+        .ok_or_else(|| "expected a shorter time".into())
 }
 
-/// Returns whether only whitespace separates two numbers.
-fn has_adjacent_numbers(text: &str) -> bool {
-    let words: Vec<_> = text.split_whitespace().collect();
-    words
-        .windows(2)
-        .any(|pair| pair[0].ends_with(is_part_of_number) && pair[1].starts_with(is_part_of_number))
+/// Parses numbers with units, or a duration of ISO 8601. A day has 24 hours.
+fn span(text: &str) -> Result<Duration, String> {
+    // jiff would read `1,500s` as 1.5 s, and `1:30:00` as 90 minutes.
+    if text.contains([',', ':']) {
+        return Err("commas and colons are ambiguous: write 1500s, 1.5s or 1h30m".into());
+    }
+
+    let span: Span = text.parse().map_err(|_| EXPECTED)?;
+    if span.get_years() != 0 || span.get_months() != 0 {
+        return Err("years and months differ in length: write days, as in 30d or P30D".into());
+    }
+
+    // A span is negative with a sign, or with `ago`.
+    let time = span
+        .to_duration(SpanRelativeTo::days_are_24_hours())
+        .and_then(Duration::try_from);
+    time.map_err(|_| EXPECTED.into())
 }
 
 fn is_part_of_number(char: char) -> bool {
     char.is_ascii_digit() || char == '.'
-}
-
-/// Rewrites an ISO 8601 duration without its leading `P` in the form that humantime reads: `1DT2H` becomes `1d2h`.
-fn from_iso(period: &str) -> Result<String, String> {
-    let (days, time) = period.split_once('T').unwrap_or((period, ""));
-    if days.contains(['Y', 'M']) {
-        return Err("years and months differ in length: write days, as in P30D".into());
-    }
-    if !is_iso_part(days, "WD") || !is_iso_part(time, "HMS") {
-        return Err(EXPECTED.into());
-    }
-    Ok(format!("{days}{time}").to_ascii_lowercase())
-}
-
-/// Returns whether `part` has only numbers and the letters in `units`, and does not end in a number without a unit.
-fn is_iso_part(part: &str, units: &str) -> bool {
-    part.chars().all(|char| is_part_of_number(char) || units.contains(char))
-        && part.chars().last().is_none_or(|last| units.contains(last))
 }
 
 /// Parses a date and time in RFC 3339. It must have its offset, as the time zones of machines differ.
@@ -135,6 +124,62 @@ pub fn job_id(text: &str) -> Result<JobId, &'static str> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_times_of_the_manual_have_their_values() {
+        for (text, millis) in [
+            ("0", 0),
+            ("30", 30_000),
+            ("500ms", 500),
+            ("30s", 30_000),
+            ("5m", 300_000),
+            ("5 min", 300_000),
+            ("PT5M", 300_000),
+            ("90m", 5_400_000),
+            ("1.5h", 5_400_000),
+            ("1h30m", 5_400_000),
+            ("2d", 172_800_000),
+            ("30d", 2_592_000_000),
+            ("1w", 604_800_000),
+        ] {
+            assert_eq!(delay(text), Ok(Duration::from_millis(millis)), "{text}");
+        }
+    }
+
+    #[test]
+    fn the_rates_and_backoffs_of_the_manual_have_their_values() {
+        let minute = Duration::from_mins(1);
+        assert_eq!(rate("10/s"), Ok((10, Duration::from_secs(1))));
+        assert_eq!(rate("500/15m"), Ok((500, 15 * minute)));
+        assert_eq!(backoff("1m..1d"), Ok(minute..=Duration::from_hours(24)));
+        assert_eq!(backoff("1m"), Ok(minute..=minute));
+    }
+
+    #[test]
+    fn days_and_weeks_may_have_fractions() {
+        for (text, hours) in [("1.5d", 36), ("0.25 days", 6), ("0.5w", 84), ("1w 1d 1.0h", 193)] {
+            assert_eq!(delay(text), Ok(Duration::from_hours(hours)), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_refusal_names_its_cause() {
+        for (wrong, cause) in [
+            ("1y", "write days"),
+            ("1month", "write days"),
+            ("P1M", "write days"),
+            ("1,5h", "comma"),
+            ("1,000", "comma"),
+            ("1:30:00", "colon"),
+            ("5M", "lower case"),
+            ("30m1h", "largest"),
+            ("2 days ago", "expected a time"),
+            ("600000000000w", "shorter"),
+        ] {
+            let error = delay(wrong).unwrap_err();
+            assert!(error.contains(cause), "{wrong}: {error}");
+        }
+    }
 
     #[test]
     fn times_have_units() {

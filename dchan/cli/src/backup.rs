@@ -23,9 +23,9 @@ use crate::{
     pipe::Blocking,
     plural::count,
     progress::Progress,
-    schedule::rfc_3339,
     stderr,
     stop::Stop,
+    timestamp::rfc_3339,
 };
 
 /// What a successful restore tells the operator.

@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize, de::IgnoredAny};
 use crate::{
     args::{PriorityArg, short_name},
     input::largest_message,
+    timestamp::rfc_3339,
 };
 
 /// The latest time of a push that a queue can store, in seconds since 1970.
@@ -235,7 +236,7 @@ fn to_millis(time: Duration) -> u64 {
 }
 
 fn format_time(time: SystemTime) -> String {
-    humantime::format_rfc3339_seconds(time).to_string()
+    rfc_3339(time).expect("the times of a job are 32 bits of seconds since 1970")
 }
 
 /// Parses a time in RFC 3339, and returns it in seconds since 1970.

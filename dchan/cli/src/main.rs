@@ -66,6 +66,7 @@ mod subprocess;
 mod subscriptions;
 mod table;
 mod terminal;
+mod timestamp;
 mod top;
 #[cfg(unix)]
 mod turns;

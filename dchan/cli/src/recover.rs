@@ -17,6 +17,7 @@ use crate::{
     stderr,
     stop::Stop,
     table::table,
+    timestamp::rfc_3339,
 };
 
 /// The text that `--help` prints below the options.
@@ -130,7 +131,7 @@ fn describe_queues(queues: &SurvivingQueues) -> String {
 
 fn describe_last_change(queues: &SurvivingQueues, time: Option<SystemTime>) -> String {
     match time {
-        Some(time) => humantime::format_rfc3339_seconds(time).to_string(),
+        Some(time) => rfc_3339(time).unwrap_or("after the year 9999".into()),
         None if matches!(queues, SurvivingQueues::Damaged(_)) => "not known".into(),
         None => "none".into(),
     }

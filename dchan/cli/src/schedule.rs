@@ -4,7 +4,7 @@
 //! To *declare* a schedule is to store it under its name, in place of any earlier one. The leader of the queues then
 //! *plans* the next tick, that is, computes its time.
 
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use anyhow::anyhow;
 use dchan::{
@@ -28,6 +28,7 @@ use crate::{
     payload::Payload,
     stop::{STOPPED_WITHOUT_ANSWER, Stop},
     table::table,
+    timestamp::rfc_3339,
 };
 
 /// How long the leader may take to plan the first tick of a schedule.
@@ -343,13 +344,4 @@ fn schedules_table(schedules: &[ScheduleRow]) -> String {
         rows.push(cells.map(|text| Escaped(text).to_string()));
     }
     table(&rows)
-}
-
-/// Formats a time in RFC 3339. Returns `None` after the year 9999, which that format cannot express.
-pub(crate) fn rfc_3339(time: SystemTime) -> Option<String> {
-    // Formatting fails for such a time, and `to_string` would panic.
-    let time = humantime::format_rfc3339_seconds(time);
-    let mut text = String::new();
-    std::fmt::write(&mut text, format_args!("{time}")).ok()?;
-    Some(text)
 }

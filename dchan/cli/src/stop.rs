@@ -1,7 +1,9 @@
 //! Stops a command after a signal or its `--timeout`: first gracefully, and at once if the user insists.
 
-use anyhow::anyhow;
 use std::time::Duration;
+
+use anyhow::anyhow;
+use jiff::fmt::friendly::SpanPrinter;
 use tokio::time::timeout;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tracing::info;
@@ -113,7 +115,7 @@ impl Stop {
             _ => String::new(),
         };
 
-        let time = humantime::format_duration(time);
+        let time = SpanPrinter::new().unsigned_duration_to_string(&time);
         let error = anyhow!(
             "--timeout: not done after {time}, and what was begun may still take effect{cause}"
         );

@@ -1,5 +1,7 @@
 //! What the other dchan crates use of this one. It is not part of the public API, and can change in any release.
 
+pub use bytesize::ByteSize;
+
 #[cfg(feature = "json")]
 pub use crate::json::{
     BOM, Json, JsonAnswer, JsonLine, JsonText, JsonWriter, Style, Text, WithTextForms,
@@ -7,7 +9,6 @@ pub use crate::json::{
 };
 pub use crate::{
     bom::without_bom,
-    bytes::ByteSize,
     command::CommandReport,
     job_cause::JobCause,
     moves::{MoveReport, Obstacle},

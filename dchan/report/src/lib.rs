@@ -6,7 +6,6 @@
 
 mod batch_row;
 mod bom;
-mod bytes;
 mod command;
 mod copies;
 mod dispatch;

@@ -187,7 +187,10 @@ async fn a_replica_that_was_set_aside_is_named_until_it_is_deleted() {
 
     let mut overview = cluster.node(0).overview();
     let hint = until(&mut overview, |seen| seen.hints.first().cloned()).await;
-    assert!(hint.why.contains(&format!("{} on node-0:7001 (50 KiB)", aside.display())), "{hint:?}");
+    assert!(
+        hint.why.contains(&format!("{} on node-0:7001 (50.0 KiB)", aside.display())),
+        "{hint:?}"
+    );
 
     std::fs::remove_dir_all(aside).unwrap();
     assert_eq!(overview.next().await.hints, []);

@@ -13,6 +13,7 @@ use dchan_simulation::{
     Report, intervene, migrate, misbehave, operate, record_log, replicate, restore, simulate,
     stress, sweep, take_turns,
 };
+use jiff::fmt::friendly::SpanParser;
 use tokio::time::Instant;
 use tracing::Level;
 
@@ -42,7 +43,7 @@ struct Args {
     #[arg(long, value_parser = value_parser!(u64).range(1..=MAX_SEEDS))]
     seeds: Option<u64>,
     /// Start no further seed after this time, such as 2h
-    #[arg(long, value_parser = humantime::parse_duration)]
+    #[arg(long, value_parser = |text: &str| SpanParser::new().parse_unsigned_duration(text))]
     time: Option<Duration>,
     /// Start no further seed after this many have failed
     #[arg(long)]

@@ -120,7 +120,8 @@ impl Line {
     }
 
     fn pushed_at(&self) -> SystemTime {
-        humantime::parse_rfc3339(&self.pushed_at).unwrap()
+        let time: jiff::Timestamp = self.pushed_at.parse().unwrap();
+        time.try_into().unwrap()
     }
 
     fn content(&self) -> Mail {

@@ -163,6 +163,29 @@ async fn check_schedules(node: &Node, name: String) {
     assert_eq!((ticked.priority, ticked.group.as_deref()), (Priority::High, Some("acme")));
 }
 
+/// A schedule stores the name of its zone.
+#[test]
+fn each_zone_keeps_its_name_and_its_ticks() {
+    let at_noon = Cron::new("0 12 * * *").unwrap();
+    let zones = include_str!("../zones-0.4.0.txt");
+    assert_eq!(zones.lines().count(), 597);
+
+    for line in zones.lines() {
+        let [zone, in_january, in_july] = line.split(' ').collect::<Vec<_>>()[..] else {
+            panic!("expected a name and two offsets: {line}");
+        };
+        let cron = at_noon.clone().zone(zone).unwrap();
+        assert_eq!(Timing::from(cron.clone()).to_string(), format!("0 12 * * * {zone}"));
+
+        for (noon, offset) in [("2025-01-15T12:00Z", in_january), ("2025-07-15T12:00Z", in_july)] {
+            let noon_in_utc = noon.parse::<jiff::Timestamp>().unwrap().as_second();
+            let second = noon_in_utc - offset.parse::<i64>().unwrap();
+            let tick = SystemTime::UNIX_EPOCH + Duration::from_secs(second as u64);
+            assert_eq!(cron.next_after(tick - Duration::from_secs(1)), Some(tick), "{zone}");
+        }
+    }
+}
+
 /// A job of three parts, each of which differs from the others.
 fn large() -> String {
     ["a".repeat(200_000), "b".repeat(200_000), "c".repeat(125_000)].concat()

@@ -1,5 +1,6 @@
 //! The values of the options that take a number or `none`.
 
+use bytesize::ByteSize;
 use dchan_jobs::internal::BASE_MEMORY;
 
 /// `None` lifts the limit.
@@ -22,13 +23,13 @@ impl Limit {
 
     /// Parses a size such as `2GiB`, `500 MB` or `512Mi`. A number without a unit is in bytes.
     pub(super) fn memory(text: &str) -> Result<Self, String> {
-        let text = text.trim().to_ascii_lowercase();
-        if text == "none" {
+        let text = text.trim();
+        if text.eq_ignore_ascii_case("none") {
             return Ok(Self(None));
         }
 
-        match parse_size(&text) {
-            Some(bytes) if bytes >= BASE_MEMORY => Ok(Self(Some(bytes))),
+        match text.parse() {
+            Ok(ByteSize(bytes)) if bytes >= BASE_MEMORY => Ok(Self(Some(bytes))),
             _ => {
                 let least = BASE_MEMORY / 1_000_000;
                 Err(format!(
@@ -39,31 +40,17 @@ impl Limit {
     }
 }
 
-/// Returns the bytes of a size in lower case, such as `1.5gib`. A negative size counts as 0.
-fn parse_size(text: &str) -> Option<u64> {
-    let number = text.trim_end_matches(char::is_alphabetic);
-    let unit = &text[number.len()..];
-
-    let factor: u64 = match unit.strip_suffix('b').unwrap_or(unit) {
-        "" => 1,
-        "k" => 1000,
-        "m" => 1_000_000,
-        "g" => 1_000_000_000,
-        "t" => 1_000_000_000_000,
-        "ki" => 1 << 10,
-        "mi" => 1 << 20,
-        "gi" => 1 << 30,
-        "ti" => 1 << 40,
-        _ => return None,
-    };
-
-    let number: f64 = number.trim_end().parse().ok()?;
-    Some((number * factor as f64) as u64)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_sizes_of_the_manual_have_their_values() {
+        for (text, bytes) in [("2GiB", Some(2 << 30)), ("500MB", Some(500_000_000)), ("none", None)]
+        {
+            assert_eq!(Limit::memory(text), Ok(Limit(bytes)), "{text}");
+        }
+    }
 
     #[test]
     fn a_size_has_a_decimal_or_a_binary_unit() {

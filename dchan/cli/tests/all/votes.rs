@@ -310,7 +310,8 @@ fn a_dry_run_of_a_recovery_shows_when_the_queues_last_changed() {
         .lines()
         .find_map(|line| line.strip_prefix("their last entry"))
         .expect(&text);
-    let time = humantime::parse_rfc3339(time.trim()).unwrap();
+    let time: jiff::Timestamp = time.trim().parse().unwrap();
+    let time = std::time::SystemTime::try_from(time).unwrap();
     // It is shown in whole seconds.
     assert!(began - Duration::from_secs(1) <= time && time <= ended, "{text}");
 }

@@ -154,11 +154,17 @@ async fn a_weekly_job_runs_although_all_founders_restart_daily() {
 #[cfg(feature = "cron")]
 #[tokio::test(start_paused = true)]
 async fn half_past_two_ticks_once_each_day_of_a_year_with_outages() {
-    use chrono::{DateTime, Datelike, TimeZone, Timelike};
-    use chrono_tz::{America::New_York, Australia::Lord_Howe, Europe::Berlin};
+    use jiff::{Timestamp, civil::date, tz::TimeZone};
 
-    for zone in [Berlin, New_York, Lord_Howe] {
-        let noon = zone.with_ymd_and_hms(2026, 12, 31, 12, 0, 0).unwrap().timestamp();
+    // The rules are spelled out, so that the test does not share the product's database of zones. Each zone has the
+    // times of its moved ticks. The gap on Lord Howe Island ends at 02:30.
+    for (zone, rules, moved_to) in [
+        ("Europe/Berlin", "CET-1CEST,M3.5.0,M10.5.0/3", vec![(3, 0)]),
+        ("America/New_York", "EST5EDT,M3.2.0,M11.1.0", vec![(3, 0)]),
+        ("Australia/Lord_Howe", "<+1030>-10:30<+11>-11,M10.1.0,M4.1.0", vec![]),
+    ] {
+        let rules = TimeZone::posix(rules).unwrap();
+        let noon = rules.to_timestamp(date(2026, 12, 31).at(12, 0, 0, 0)).unwrap().as_second();
         let cluster = Cluster::start(5)
             .founders(3)
             .wall_clock(UNIX_EPOCH + SECOND * noon as u32)
@@ -167,7 +173,7 @@ async fn half_past_two_ticks_once_each_day_of_a_year_with_outages() {
         let (ticks, cron) = (record_ticks(&cluster), crate::Cron::new("30 2 * * *").unwrap());
         // Each round has 73 days. Its last night is an outage.
         for _ in 0..5 {
-            queue.schedule("s", cron.clone().zone(zone.name()).unwrap(), 0).await.unwrap();
+            queue.schedule("s", cron.clone().zone(zone).unwrap(), 0).await.unwrap();
             cluster.skip(72 * DAY).await;
             kill_founders(&cluster).await;
             cluster.skip(DAY).await;
@@ -175,17 +181,16 @@ async fn half_past_two_ticks_once_each_day_of_a_year_with_outages() {
             sleep(10 * SECOND).await;
         }
         let local = |tick: &Duration| {
-            DateTime::from_timestamp(tick.as_secs() as i64, 0).unwrap().with_timezone(&zone)
+            rules.to_datetime(Timestamp::from_second(tick.as_secs() as i64).unwrap())
         };
         let ticks: Vec<_> = ticks.lock().iter().map(local).collect();
-        assert!(ticks.iter().map(Datelike::ordinal).eq(1..=365), "{zone}: {ticks:?}");
+        assert!(ticks.iter().map(|tick| tick.day_of_year()).eq(1..=365), "{zone}: {ticks:?}");
         let moved: Vec<_> = ticks
             .iter()
             .map(|it| (it.hour(), it.minute()))
             .filter(|it| *it != (2, 30))
             .collect();
-        // The gap on Lord Howe Island ends at 02:30.
-        assert_eq!(moved, if zone == Lord_Howe { vec![] } else { vec![(3, 0)] }, "{zone}");
+        assert_eq!(moved, moved_to, "{zone}");
     }
 }
 
@@ -229,23 +234,6 @@ async fn a_changed_cron_expression_counts_from_now() {
     assert_eq!(schedule.skipped, 0);
     cluster.skip(16 * DAY).await;
     assert_eq!(ticks.lock().len(), 2);
-}
-
-/// Release 0.4 had the zones of chrono-tz, and has stored their names.
-#[cfg(feature = "cron")]
-#[test]
-fn each_zone_of_earlier_releases_keeps_its_name_and_its_ticks() {
-    use chrono::TimeZone;
-    let noon = crate::Cron::new("0 12 * * *").unwrap();
-    for zone in chrono_tz::TZ_VARIANTS {
-        let cron = noon.clone().zone(zone.name()).unwrap();
-        assert_eq!(crate::Timing::from(cron.clone()).to_string(), format!("0 12 * * * {zone}"));
-        for month in [1, 7] {
-            let tick = zone.with_ymd_and_hms(2025, month, 15, 12, 0, 0).unwrap().timestamp();
-            let tick = UNIX_EPOCH + SECOND * tick as u32;
-            assert_eq!(cron.next_after(tick - SECOND), Some(tick), "{zone}");
-        }
-    }
 }
 
 #[tokio::test(start_paused = true)]
