@@ -12,7 +12,7 @@ use jiff::{Span, SpanRelativeTo};
 const MAX: Duration = Duration::from_millis(u64::MAX);
 
 const EXPECTED: &str = "expected a time such as 30s, 500ms, 5m, 1.5h, 1h30m, 2d or 1w, \
-                        with its units in lower case and from the largest down";
+                        with units in lower case from the largest down, and a fraction only at the end";
 
 /// Parses a time above 0, as [`delay`] does.
 pub fn duration(text: &str) -> Result<Duration, String> {
@@ -41,7 +41,7 @@ pub fn delay(text: &str) -> Result<Duration, String> {
     let seconds_in_unit = match unit.trim_start() {
         "" => 1,
         "d" | "day" | "days" => 24 * 3600,
-        "w" | "week" | "weeks" => 7 * 24 * 3600,
+        "w" | "wk" | "wks" | "week" | "weeks" => 7 * 24 * 3600,
         _ => return span(text),
     };
     span(&format!("{number}s"))?
@@ -173,6 +173,7 @@ mod tests {
             ("1:30:00", "colon"),
             ("5M", "lower case"),
             ("30m1h", "largest"),
+            ("1.5h30m", "fraction"),
             ("2 days ago", "expected a time"),
             ("600000000000w", "shorter"),
         ] {
