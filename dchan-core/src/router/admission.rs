@@ -1,5 +1,6 @@
 //! Admission control and backpressure: decides whether a lane may accept another message, and keeps blocked senders in
-//! a FIFO queue, called the line.
+//! a FIFO queue, called the line. [`Line`], [`Demand`] and [`RequestOrder`] only count and order those who wait, and
+//! touch no message.
 //!
 //! While no sender is waiting, a sender takes only the lock of the lane whose credit it uses. A sender that finds no
 //! lane with credit joins the line. The first in line checks all lanes, requests the missing resource for each, and
@@ -36,21 +37,15 @@ mod yield_budget;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use tokio::sync::{Notify, Semaphore, SemaphorePermit};
+use tokio::sync::{AcquireError, Notify, Semaphore, SemaphorePermit, futures::Notified};
 
-use self::restricted::RestrictedRequest;
+pub(crate) use self::yield_budget::must_yield;
 pub(super) use self::{
-    demand::Demand,
-    request_order::{PlaceForAny, RequestOrder},
+    demand::Demand, request_order::RequestOrder, restricted::RestrictedRequest,
     yield_budget::on_filled_frame,
 };
-pub(crate) use self::{request_order::PlaceForOne, yield_budget::must_yield};
-use super::{Route, Router, gate::Gate};
-use crate::{
-    ReceiverId,
-    lane::Destination,
-    peers::{Ahead, Missing, OutLaneState},
-};
+use super::gate::Gate;
+use crate::peers::{Ahead, Missing, OutLaneState};
 
 /// The FIFO queue of senders that are waiting for credit.
 pub(super) struct Line {
@@ -67,6 +62,23 @@ pub(super) struct Line {
 impl Line {
     pub(super) fn new() -> Self {
         Self { first: Semaphore::new(1), credit: Notify::new(), served: AtomicU64::new(1) }
+    }
+
+    /// Waits until the caller is the first in line, which it is until it drops the permit. Fails if the line is closed.
+    pub(super) fn wait_until_first(
+        &self,
+    ) -> impl Future<Output = Result<SemaphorePermit<'_>, AcquireError>> {
+        self.first.acquire()
+    }
+
+    /// Lets the first in line wait until it is [woken](Self::wake_first).
+    pub(super) fn wait_for_credit(&self) -> Notified<'_> {
+        self.credit.notified()
+    }
+
+    /// Records that the first in line has found credit.
+    pub(super) fn on_served(&self) {
+        self.served.fetch_add(1, Ordering::SeqCst);
     }
 
     /// Wakes the first in line, so that it checks all lanes for credit again.
@@ -111,96 +123,6 @@ pub(super) enum Claim {
     OneAhead,
 }
 
-impl Router {
-    /// Waits until this sender is the first in line, and then calls `attempt` until it returns something. Returns
-    /// `None` if the router is closed. When `attempt` returns `None`, it must have
-    /// [requested](OutLaneState::admit_or_ask) what each lane lacks, or nothing would wake the sender.
-    ///
-    /// The sender is counted before it checks the lanes, so that a lane which gets credit later wakes the line.
-    pub(super) async fn wait_in_line<R>(
-        &self,
-        _waiting: WaitingSender<'_>,
-        mut attempt: impl FnMut() -> Option<R>,
-    ) -> Option<R> {
-        let permit = self.line.first.acquire().await.ok()?;
-        let _first = FirstInLine { router: self, permit: Some(permit) };
-
-        while !self.is_closed() {
-            // The backlog goes first, and the event for new credit may not have been handled yet.
-            self.dispatch_if_needed();
-
-            if !self.gate.is_full()
-                && let Some(found) = attempt()
-            {
-                self.line.served.fetch_add(1, Ordering::SeqCst);
-                return Some(found);
-            }
-            self.line.credit.notified().await;
-        }
-        None
-    }
-
-    /// Counts a sender that waits beside the line, until the returned value is dropped. Other senders then leave credit
-    /// for its message at the receivers of `destination`.
-    pub(super) fn begin_waiting_for<'a>(&'a self, destination: &'a Destination) -> WaitingFor<'a> {
-        // The message must be in the total demand for as long as it is excluded from any receiver's share of it.
-        let waiting = WaitingSender::begin(self);
-        let restricted = self.demand.restrict(destination);
-        WaitingFor { _restricted: restricted, _waiting: waiting }
-    }
-
-    /// How many messages need credit and may go to this receiver.
-    #[inline]
-    pub(super) fn credit_needed_at(&self, receiver: ReceiverId) -> u64 {
-        self.demand.at(receiver, &self.breaker)
-    }
-
-    /// Whether each lane to another process can accept a message, or else waits for capacity in its connection. Ends
-    /// that wait, so that the next call can begin another.
-    #[cfg(test)]
-    pub(crate) fn has_or_awaits_credit(&self) -> bool {
-        self.routes.load().iter().all(|route| match route {
-            Route::Remote(lane) => lane.update(|out| out.admit_or_ask() || out.stops_waiting()),
-            Route::Local(_) => true,
-        })
-    }
-
-    /// Requests what each lane lacks to accept a message, except where no waiting message may go. This is for the
-    /// messages in the backlog, which have no sender in line that would ask for them.
-    pub(super) fn ask_for_credit(&self) {
-        for route in self.routes.load().iter() {
-            if self.credit_needed_at(route.receiver()) == 0 {
-                continue;
-            }
-            match route {
-                Route::Remote(lane) => lane.update(OutLaneState::admit_or_ask),
-                Route::Local(lane) => lane.admit_or_ask(),
-            };
-        }
-    }
-
-    /// Returns the unused slots that workers have reclaimed, and cancels requests for more, in each lane for which no
-    /// message needs credit.
-    #[cold]
-    pub(super) fn return_unneeded_slots(&self) {
-        for route in self.routes.load().iter() {
-            if self.credit_needed_at(route.receiver()) > 0 {
-                continue;
-            }
-            match route {
-                Route::Remote(lane) => lane.update(|out| {
-                    // A queue keeps its request for slots until the worker reclaims some
-                    // (`owes_slots`). Otherwise its next burst would pass over a worker that was once full.
-                    if !self.choice.is_for_queue() || out.lane.owes_slots() {
-                        out.lane.return_unneeded_slots();
-                    }
-                }),
-                Route::Local(lane) => lane.return_unneeded_slots(),
-            }
-        }
-    }
-}
-
 /// Returns whether a lane to another process may accept a message now, with the credit that `claim` allows. If not, the
 /// first in line requests what the lane lacks. Other senders request credit if the lane has none.
 #[inline]
@@ -231,56 +153,6 @@ fn may_claim_after_recount(out: &mut OutLaneState, claim: Claim) -> bool {
                 out.lane.request_credit();
             }
             credit > others
-        }
-    }
-}
-
-/// Makes a sender the first in line until it is dropped.
-struct FirstInLine<'a> {
-    router: &'a Router,
-    permit: Option<SemaphorePermit<'a>>,
-}
-
-impl Drop for FirstInLine<'_> {
-    fn drop(&mut self) {
-        // The permit is released first, so that the messages which alternate with the line find that it is their turn.
-        self.permit = None;
-
-        // Keyed messages wait for that turn in the backlog. Broadcasts wait for `changes`.
-        if self.router.keys.have_work() {
-            self.router.dispatch_if_needed();
-        }
-        self.router.changes.on_change();
-    }
-}
-
-/// Counts a sender as waiting until it is dropped.
-pub(super) struct WaitingSender<'a>(&'a Router);
-
-/// Counts a sender as waiting for some of the receivers until it is dropped.
-pub(super) struct WaitingFor<'a> {
-    // The fields are dropped in this order, the reverse of that in `begin_waiting_for`.
-    _restricted: RestrictedRequest<'a>,
-    _waiting: WaitingSender<'a>,
-}
-
-impl<'a> WaitingSender<'a> {
-    /// Counts a sender as waiting.
-    pub(super) fn begin(router: &'a Router) -> Self {
-        router.demand.add_sender();
-        Self(router)
-    }
-}
-
-impl Drop for WaitingSender<'_> {
-    fn drop(&mut self) {
-        let router = self.0;
-        let still_waiting = router.demand.remove_sender();
-
-        // As long as another sender waits that may use any worker, all slots are still needed.
-        let may_have_unneeded_slots = still_waiting == 0 || router.demand.has_restricted();
-        if may_have_unneeded_slots && router.has_workers.load(Ordering::Relaxed) {
-            router.return_unneeded_slots();
         }
     }
 }

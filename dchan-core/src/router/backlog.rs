@@ -1,6 +1,6 @@
 //! The backlog: all accepted messages of a router that are in no lane.
 //!
-//! This is a pure data structure, without locks, tasks or a clock. Only [`dispatch`](super::dispatch) changes it. Each
+//! This is a pure data structure, without locks, tasks or a clock. Only the dispatcher changes it. Each
 //! message is in one of three parts:
 //!
 //! | part | the message waits for |

@@ -1,4 +1,5 @@
-//! A circuit breaker for each worker or server at which jobs or calls keep failing.
+//! A circuit breaker for each worker or server at which jobs or calls keep failing. It changes only its own records,
+//! and sets the timer for the end of a trial.
 //!
 //! After five consecutive failures, the breaker opens: the receiver is *paused*. After the pause it gets one message as
 //! a *trial* (half-open). If the trial fails, the next pause is twice as long, up to a limit. Any success closes the
@@ -22,13 +23,12 @@ use std::{
 
 use parking_lot::Mutex;
 use tokio::time::Instant;
-use tracing::warn;
 
-use super::{Route, Router, receivers::Routes};
+use super::{Route, receivers::Routes, timer::Timer};
 use crate::{
     ReceiverId,
     base::retry::{ExponentialBackoff, Failure},
-    lane::{Message, ReceiptCell, Returned, Target},
+    lane::Returned,
 };
 
 /// The number of consecutive failures that opens the breaker.
@@ -144,7 +144,7 @@ impl Breaker {
 
     /// Forgets the failures of a receiver that has succeeded. For a worker, `done` is the number of jobs that it has
     /// finished, and it has succeeded only if that number has grown. For a server, `done` is `None`.
-    fn on_success(&self, receiver: ReceiverId, done: Option<u64>) {
+    pub(super) fn on_success(&self, receiver: ReceiverId, done: Option<u64>) {
         let mut failing = self.failing.lock();
         let Some(record) = failing.receivers.get_mut(&receiver) else {
             return;
@@ -160,9 +160,25 @@ impl Breaker {
         self.has_failures.store(!failing.receivers.is_empty(), Relaxed);
     }
 
-    /// Records that a receiver has got a message. If its breaker is open, that message is its trial: the receiver is
-    /// paused until the outcome, or at most for the length of its last pause. Returns when the trial ends.
-    fn begin_trial(&self, receiver: ReceiverId, now: Instant) -> Option<Instant> {
+    /// Records that a receiver has got a message. If its breaker is open, that message is its trial.
+    #[inline]
+    pub(super) fn begin_trial_if_due(&self, receiver: ReceiverId, timer: &Timer) {
+        if self.has_pauses() {
+            self.begin_trial(receiver, timer);
+        }
+    }
+
+    #[cold]
+    fn begin_trial(&self, receiver: ReceiverId, timer: &Timer) {
+        if let Some(end) = self.pause_for_trial(receiver, Instant::now()) {
+            // If the trial has no outcome by then, the backlog may begin another one.
+            timer.dispatch_at(end);
+        }
+    }
+
+    /// Pauses a receiver whose breaker is open until the outcome of its trial, or at most for the length of its last
+    /// pause. Returns when the trial ends.
+    fn pause_for_trial(&self, receiver: ReceiverId, now: Instant) -> Option<Instant> {
         let mut failing = self.failing.lock();
         let record = failing.receivers.get_mut(&receiver)?;
         if record.pauses == 0 {
@@ -221,7 +237,7 @@ impl Breaker {
     }
 
     /// Whether jobs or calls have failed at some receiver since its last success.
-    fn has_failures(&self) -> bool {
+    pub(super) fn has_failures(&self) -> bool {
         self.has_failures.load(Relaxed)
     }
 
@@ -269,69 +285,4 @@ pub(super) fn count_failures(returned: &[Returned]) -> u32 {
         // The second field is the delay that the worker has asked for.
         .filter(|job| matches!(job.failure, Some(Failure::Failed(_, None))));
     failed.count().try_into().unwrap_or(u32::MAX)
-}
-
-impl Router {
-    /// Records that a server has answered a call, or has failed to. `receipt` belongs to the call's request.
-    pub(crate) fn on_call_ended(&self, receipt: &ReceiptCell, has_failed: bool) {
-        if !has_failed && !self.breaker.has_failures() {
-            return;
-        }
-        let Some(Target { receiver, .. }) = receipt.target() else {
-            return;
-        };
-
-        if has_failed {
-            // A server has no count of finished jobs. Its successes are reported one by one, below.
-            self.change(|dispatch| dispatch.on_failures(receiver, 1, 0));
-        } else {
-            self.breaker.on_success(receiver, None);
-            self.dispatch_if_needed();
-        }
-    }
-
-    /// Forgets the failures of a worker if it has finished a job since the last of them. Called at each change of any
-    /// lane.
-    pub(super) fn forget_failures_if_recovered(&self, worker: &Route) {
-        if self.breaker.has_failures() && !self.namespace.is_service() {
-            self.breaker.on_success(worker.receiver(), Some(worker.ledger().taken));
-        }
-    }
-
-    /// Logs that a pause has begun, unless the receiver still gets messages because there is no better one.
-    pub(super) fn log_pause(&self, receiver: ReceiverId, pause: Duration) {
-        if let Some(route) = self.routes.find(receiver)
-            && self.breaker.skips(receiver)
-            && let Some(held) = self.peers.shared.log.pass("left alone")
-        {
-            let peer = self.target(&route).node;
-            let suppressed = held.lines();
-            warn!(namespace = %self.namespace, %receiver, %peer, ?pause, suppressed, "calls or jobs keep failing at a receiver, which gets no new ones for a while");
-        }
-    }
-
-    /// Records that a receiver has got a message. If its breaker is open, that message is its trial.
-    #[inline]
-    pub(super) fn begin_trial_if_due(&self, receiver: ReceiverId) {
-        if self.breaker.has_pauses() {
-            self.begin_trial(receiver);
-        }
-    }
-
-    #[cold]
-    fn begin_trial(&self, receiver: ReceiverId) {
-        if let Some(end) = self.breaker.begin_trial(receiver, Instant::now()) {
-            // If the trial has no outcome by then, the backlog may begin another one.
-            self.dispatch_at(end);
-        }
-    }
-
-    /// Records that a message from the backlog goes to this lane. A caller needs its new receiver to cancel a request,
-    /// and the circuit breaker may count the message as a trial.
-    pub(super) fn on_moved(&self, message: &Message, to: &Route) {
-        if let Some(receipt) = &message.meta.receipt {
-            receipt.on_moved(self.target(to));
-        }
-        self.begin_trial_if_due(to.receiver());
-    }
 }

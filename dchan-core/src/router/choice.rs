@@ -4,6 +4,7 @@
 
 use std::collections::BTreeSet;
 
+use super::Route;
 use crate::{NodeId, View, config::SizeLimit};
 
 /// The load balancing strategy, which chooses the receiver, worker or server for the next message among those with free
@@ -100,5 +101,10 @@ impl Choice {
             return false;
         };
         self.only.iter().all(|(key, value)| entry.has_tag(key, value))
+    }
+
+    /// Whether the senders may put messages into this lane. A queue needs a worker (protocol rule 47).
+    pub(super) fn may_use(&self, route: &Route) -> bool {
+        !self.is_for_queue() || route.leads_to_worker()
     }
 }

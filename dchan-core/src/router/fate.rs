@@ -1,6 +1,6 @@
 //! Decides what happens to a message that has left a lane without an outcome: it is rerouted, retried or given up.
 //!
-//! The decision has no side effects beyond the message itself. [`dispatch`](super::dispatch) carries it out.
+//! The decision has no side effects beyond the message itself. The dispatcher carries it out.
 //!
 //! The `Failure` of a returned message says what its receiver did with it:
 //!

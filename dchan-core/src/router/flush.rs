@@ -1,4 +1,5 @@
-//! Implements `flush`, which waits until all messages accepted before the call are settled.
+//! Tracks what each `flush` waits for: all messages that were accepted before the call. It reads the lanes that it is
+//! given, and changes a message only by giving it a receipt.
 //!
 //! Meanwhile other senders may continue, and messages may be rerouted. A flush therefore records a watermark for each
 //! lane, below which all messages must be settled, and follows the messages that leave those lanes by their receipts. A
@@ -8,18 +9,21 @@ use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 
+use super::{Route, lanes::Lanes};
 use crate::{
     ReceiverId,
     lane::{Message, ReceiptCell},
-    router::{Route, Router, State},
 };
 
 /// The flushes that are in progress at one router.
 #[derive(Default)]
-pub(super) struct Flushes(Vec<Arc<Mutex<Flush>>>);
+pub(super) struct Flushes(Vec<Flush>);
+
+/// One flush, shared by its task and the router.
+pub(super) struct Flush(Arc<Mutex<Awaited>>);
 
 /// The messages that one flush is waiting for.
-struct Flush {
+struct Awaited {
     /// The watermarks that are not reached yet.
     watermarks: Vec<Watermark>,
     /// The receipts of the messages that were in the backlog, or have left the lane of a watermark.
@@ -32,62 +36,26 @@ struct Watermark {
     end: u64,
 }
 
-/// Ends a flush when it is dropped.
-struct FlushGuard<'r> {
-    router: &'r Router,
-    flush: Arc<Mutex<Flush>>,
-}
-
-impl Router {
-    /// Waits until everything that was accepted before is settled.
-    pub(crate) async fn flush(&self) {
-        let flush = self.begin_flush();
-        while !flush.is_done() {
-            self.wait_for_settling(|| flush.is_done()).await;
-        }
-    }
-
-    /// Notes what a flush that begins now waits for, and asks receivers to report it at once.
-    fn begin_flush(&self) -> FlushGuard<'_> {
-        self.change(|dispatch| {
-            let mut watermarks = Vec::new();
-            for route in dispatch.state.all_lanes() {
-                route.request_prompt_ack();
-                watermarks.push(Watermark { route: route.clone(), end: route.flush_target() });
-            }
-            let moved = dispatch.follow_backlog();
-
-            let flush = Arc::new(Mutex::new(Flush { watermarks, moved }));
-            dispatch.state.flushes.0.push(flush.clone());
-            FlushGuard { router: self, flush }
-        })
-    }
-}
-
-impl FlushGuard<'_> {
-    /// Whether all messages that the flush waits for are settled.
-    fn is_done(&self) -> bool {
-        self.router.settle_taken_locally();
-
-        let state = self.router.state.lock();
-        let mut flush = self.flush.lock();
-        flush.watermarks.retain(|watermark| !watermark.is_reached(&state));
-        // A receipt that nobody holds any more belongs to a message that is gone.
-        flush
-            .moved
-            .retain(|moved| moved.upgrade().is_some_and(|receipt| receipt.outcome().is_none()));
-        flush.watermarks.is_empty() && flush.moved.is_empty()
-    }
-}
-
-impl Drop for FlushGuard<'_> {
-    fn drop(&mut self) {
-        let mut state = self.router.state.lock();
-        state.flushes.0.retain(|flush| !Arc::ptr_eq(flush, &self.flush));
-    }
-}
-
 impl Flushes {
+    /// Begins a flush that waits for the messages in these lanes, and for those in the backlog, which have these
+    /// `receipts`. Asks the receivers to report at once.
+    pub(super) fn begin(&mut self, lanes: &Lanes, receipts: Vec<Weak<ReceiptCell>>) -> Flush {
+        let mut watermarks = Vec::new();
+        for route in lanes.all() {
+            route.request_prompt_ack();
+            watermarks.push(Watermark { route: route.clone(), end: route.flush_target() });
+        }
+
+        let awaited = Arc::new(Mutex::new(Awaited { watermarks, moved: receipts }));
+        self.0.push(Flush(awaited.clone()));
+        Flush(awaited)
+    }
+
+    /// Forgets a flush that is done or cancelled.
+    pub(super) fn end(&mut self, ended: &Flush) {
+        self.0.retain(|flush| !Arc::ptr_eq(&flush.0, &ended.0));
+    }
+
     /// Whether any flush waits.
     pub(super) fn are_waiting(&self) -> bool {
         !self.0.is_empty()
@@ -96,7 +64,7 @@ impl Flushes {
     /// Follows a message that has left the lane to the receiver `from`, for each flush that waits for that lane.
     pub(super) fn on_left(&self, message: &mut Message, from: ReceiverId) {
         for flush in &self.0 {
-            let mut flush = flush.lock();
+            let mut flush = flush.0.lock();
             if flush.watermarks.iter().any(|watermark| watermark.route.receiver() == from) {
                 flush.moved.push(follow(message));
             }
@@ -104,10 +72,23 @@ impl Flushes {
     }
 }
 
+impl Flush {
+    /// Whether all messages that the flush waits for are settled.
+    pub(super) fn is_done(&self, lanes: &Lanes) -> bool {
+        let mut awaited = self.0.lock();
+        awaited.watermarks.retain(|watermark| !watermark.is_reached(lanes));
+        // A receipt that nobody holds any more belongs to a message that is gone.
+        awaited
+            .moved
+            .retain(|moved| moved.upgrade().is_some_and(|receipt| receipt.outcome().is_none()));
+        awaited.watermarks.is_empty() && awaited.moved.is_empty()
+    }
+}
+
 impl Watermark {
     /// Whether all messages below the watermark are settled, or have left the lane.
-    fn is_reached(&self, state: &State) -> bool {
-        let has_ended = !state.all_lanes().any(|route| route.is(&self.route));
+    fn is_reached(&self, lanes: &Lanes) -> bool {
+        let has_ended = !lanes.all().any(|route| route.is(&self.route));
         has_ended || self.route.progress().has_reached(self.end)
     }
 }

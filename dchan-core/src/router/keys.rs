@@ -1,5 +1,5 @@
 //! Routing by key with rendezvous hashing: messages with equal keys go to the same receiver, in order (protocol rule
-//! 43).
+//! 43). [`Keys`] and [`SlotLanes`] only say which lane a key has, and touch no message.
 //!
 //! Each key maps to one of 4,096 hash slots, and each slot belongs to the receiver with the highest hash of slot and
 //! receiver id. Adding a receiver therefore moves only the slots that it wins, and nodes need no coordination.
@@ -30,7 +30,7 @@
 //!   by raising `Keys::lanes_version`.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeSet,
     hash::Hasher,
     sync::{
         Arc, OnceLock,
@@ -38,22 +38,12 @@ use std::{
     },
 };
 
-use futures::future::BoxFuture;
 use siphasher::sip::SipHasher24;
-use tokio::time::timeout;
 
-use super::{
-    Route, Router,
-    admission::Claim,
-    backlog::Backlog,
-    receivers::Routes,
-    route::Progress,
-    selection::{Outgoing, Put, Unassigned},
-};
+use super::{Route, backlog::Backlog, lanes::Lanes, receivers::Routes, route::Progress};
 use crate::{
     ReceiverId,
     lane::{Key, ReceiptCell, SettledKeys},
-    timers::in_runtime,
 };
 
 /// How many of the low bits of [`HashSlot::known`] are the position of the lane.
@@ -83,159 +73,7 @@ pub(super) struct Keys {
 pub(super) struct KnownSlot<'a> {
     pub(super) key_slot: KeySlot<'a>,
     /// The position of its lane among the [`Routes`].
-    position: usize,
-}
-
-/// The result of offering a keyed message to its lane without the lock of the router's state.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum FastPath {
-    /// The lane has accepted the message, or the message has a [fault](Outgoing::fault).
-    Done,
-    /// The lane has no credit, or the slot has just left it.
-    Refused,
-    /// No lane was tried: it is not known without the lock, or other messages must go first.
-    NotTried,
-}
-
-impl Router {
-    /// Puts a message into the lane to the receiver of its key, or into the backlog. Jobs are always accepted while
-    /// there is memory, so that a job may send others with its own key. Returns `Full` if the receiver is a plain one
-    /// for which another message waits, or if there is none.
-    pub(crate) fn assign_by_key(&self, key: Key, message: &mut Outgoing) -> Result<(), Unassigned> {
-        message.check_not_encoding()?;
-        self.gate.check()?;
-
-        match self.put_in_known_lane(key, message) {
-            FastPath::Done => message.check_no_fault(),
-            fast_path => self.assign_under_lock(key, message, fast_path),
-        }
-    }
-
-    /// As [`assign_by_key`](Self::assign_by_key), and waits instead of returning `Full`.
-    pub(crate) async fn assign_by_key_in_turn(
-        &self,
-        key: Key,
-        message: &mut Outgoing,
-    ) -> Result<(), Unassigned> {
-        if let Some(emptied) = self.let_slots_leave(key) {
-            emptied.await;
-        }
-
-        let mut assigned = Err(Unassigned::Full);
-        self.changes
-            .wait_until(|| {
-                assigned = self.assign_by_key(key, message);
-                assigned != Err(Unassigned::Full)
-            })
-            .await;
-        assigned
-    }
-
-    /// Returns the wait for the lane of this key to empty, if that lane has slots of another receiver.
-    fn let_slots_leave(&self, key: Key) -> Option<BoxFuture<'_, ()>> {
-        let lane = self.state.lock().slot_lanes.lane_to_empty(key)?;
-        let emptied = Box::pin(async move {
-            self.wait_while_emptying(&lane).await;
-            self.state.lock().slot_lanes.to_empty.remove(&lane.receiver());
-        });
-        Some(Box::pin(in_runtime(&self.peers.shared.runtime, emptied)))
-    }
-
-    /// Waits until the present messages of a lane are settled. Gives up if its receiver stops taking them, because that
-    /// may in turn be waiting for this sender.
-    async fn wait_while_emptying(&self, lane: &Route) {
-        let end = lane.accepted();
-        let is_over = || self.is_closed() || !lane.is_open() || lane.progress().has_reached(end);
-        lane.request_prompt_ack();
-
-        let patience = self.peers.shared.config.times.silence;
-        let mut settled = lane.progress().settled;
-        while timeout(patience, self.changes.wait_until(is_over)).await.is_err() {
-            self.settle_taken_locally();
-            let before = std::mem::replace(&mut settled, lane.progress().settled);
-            if settled == before {
-                return;
-            }
-        }
-    }
-
-    /// Waits until there is a receiver and no message with a key waits for credit, so that the next one can be
-    /// accepted. `None` if the router is closed.
-    pub(crate) async fn wait_for_keyed(&self) -> Option<()> {
-        self.changes.wait_until(|| self.is_closed() || self.can_accept_keyed()).await;
-        if self.is_closed() { None } else { Some(()) }
-    }
-
-    /// Whether a keyed message would be accepted now, into a lane or into the backlog.
-    pub(super) fn can_accept_keyed(&self) -> bool {
-        self.gate.check().is_ok() && self.has_lanes() && !self.keys.have_work()
-    }
-
-    /// Puts a message into the lane to the plain receiver of its key, without the lock of the router's state.
-    #[inline]
-    fn put_in_known_lane(&self, key: Key, message: &mut Outgoing) -> FastPath {
-        let Some(KnownSlot { key_slot, position }) = self.keys.known(key) else {
-            return FastPath::NotTried;
-        };
-
-        // The sender leaves enough credit for the messages that wait already.
-        let claim = Claim::Beyond(self.demand.total());
-        self.routes.with_snapshot(|routes| {
-            // If the snapshot has another lane at this position, that lane finds that the slot is not in it.
-            let Some(route) = routes.get(position) else {
-                return FastPath::NotTried;
-            };
-            match self.put_in_slot(route, message, claim, Some(key_slot)) {
-                Some(Put::Accepted | Put::Faulty) => FastPath::Done,
-                None => FastPath::Refused,
-            }
-        })
-    }
-
-    /// The slow path of [`assign_by_key`](Self::assign_by_key), after the `fast_path` has not taken the message.
-    #[cold]
-    fn assign_under_lock(
-        &self,
-        key: Key,
-        message: &mut Outgoing,
-        fast_path: FastPath,
-    ) -> Result<(), Unassigned> {
-        let bytes = message.measure(self.max_message).ok_or(Unassigned::Faulty)?;
-
-        // There are three results: the sender must wait (`Full`), the message is in the backlog (`None`), or a lane
-        // must be tried once the lock is released.
-        let lane_to_try = self.change(|dispatch| {
-            let lane = dispatch.lane_for(key).ok_or(Unassigned::Full)?;
-            let keyed = dispatch.state.backlog.keyed();
-
-            // A message whose key is blocked is accepted like a job, even if the key has moved to a plain receiver. The
-            // job that blocks the key may be the sender, which would otherwise wait for itself.
-            let is_plain = !lane.leads_to_worker() && !keyed.is_blocked(key);
-            if is_plain && (!lane.has_ever_answered() || keyed.must_precede(key, lane.receiver())) {
-                return Err(Unassigned::Full);
-            }
-            if is_plain && fast_path == FastPath::NotTried {
-                // Only if the message goes straight into the lane does the sender learn that it is too large there.
-                return Ok(Some(lane));
-            }
-
-            let accepted = message.take_message(bytes).ok_or(Unassigned::Full)?;
-            dispatch.accept(accepted);
-            Ok(None)
-        })?;
-        let Some((lane, key_slot)) = lane_to_try.zip(self.keys.slot(key)) else {
-            // The message is in the backlog.
-            return Ok(());
-        };
-
-        let claim = Claim::Beyond(self.demand.total());
-        let put = self.put_in_slot(&lane, message, claim, Some(key_slot));
-        if put.is_none() {
-            // With `Refused`, the second call tries no lane, so the recursion ends there.
-            return self.assign_under_lock(key, message, FastPath::Refused);
-        }
-        message.result_of_put(put)
-    }
+    pub(super) position: usize,
 }
 
 impl Default for Keys {
@@ -293,7 +131,7 @@ impl Keys {
 
     /// The slot of a key.
     #[inline]
-    fn slot(&self, key: Key) -> Option<KeySlot<'_>> {
+    pub(super) fn slot(&self, key: Key) -> Option<KeySlot<'_>> {
         let slots = self
             .slots
             .get_or_init(|| (0..Key::SLOTS).map(|_| HashSlot::default()).collect());
@@ -322,7 +160,7 @@ impl Keys {
         &self,
         key: Key,
         slot_lanes: &mut SlotLanes,
-        lanes: &BTreeMap<ReceiverId, Route>,
+        lanes: &Lanes,
         routes: &Routes,
     ) -> Option<Route> {
         let version = self.lanes_version.load(Ordering::Acquire);
@@ -344,7 +182,7 @@ impl Keys {
         if must_move && !slot_lane.try_leave(published) {
             // The old lane gets the message if it still accepts any. Otherwise the message must wait for the move.
             let old_lane = slot_lane.lane.clone().filter(Route::is_open)?;
-            slot_lanes.to_empty.retain(|receiver| lanes.contains_key(receiver));
+            slot_lanes.to_empty.retain(|receiver| lanes.has_active_to(*receiver));
             slot_lanes.to_empty.insert(old_lane.receiver());
             return Some(old_lane);
         }
@@ -476,9 +314,14 @@ impl SlotLanes {
     }
 
     /// The lane of a key, if any slot has failed to leave it.
-    fn lane_to_empty(&self, key: Key) -> Option<Route> {
+    pub(super) fn lane_to_empty(&self, key: Key) -> Option<Route> {
         let lane = self.slots.get(key.slot())?.lane.as_ref()?;
         self.to_empty.contains(&lane.receiver()).then(|| lane.clone())
+    }
+
+    /// Records that a sender has finished waiting for the lane to this receiver to empty.
+    pub(super) fn on_emptied(&mut self, receiver: ReceiverId) {
+        self.to_empty.remove(&receiver);
     }
 }
 
@@ -524,17 +367,17 @@ impl SlotLane {
 
 /// Whether each slot keeps its [owner](owner_of) until the lanes change. That is not so while a receiver may yet give
 /// its first answer, or one that is presumed gone may come back.
-fn are_owners_final(lanes: &BTreeMap<ReceiverId, Route>) -> bool {
+fn are_owners_final(lanes: &Lanes) -> bool {
     lanes
-        .values()
+        .active()
         .all(|route| route.has_ever_answered() && !route.is_presumed_gone())
 }
 
 /// Returns the lane to the receiver that a slot belongs to. Receivers that have never answered and cannot be reached do
 /// not count, and one that is presumed gone comes last.
-fn owner_of(slot: usize, lanes: &BTreeMap<ReceiverId, Route>) -> Option<&Route> {
+fn owner_of(slot: usize, lanes: &Lanes) -> Option<&Route> {
     lanes
-        .values()
+        .active()
         .filter(|route| !route.takes_only_broadcasts())
         .filter(|route| route.has_ever_answered() || !route.is_unreachable())
         .max_by_key(|route| (!route.is_presumed_gone(), rank(slot, route.receiver())))

@@ -372,7 +372,7 @@ impl LocalLane {
         };
 
         // The upgrade succeeds, because the router is the caller.
-        let this_node = self.router.upgrade()?.peers.shared.me.id;
+        let this_node = self.router.upgrade()?.node();
         if *encoding != Encoding::SelfDescribing {
             return Some(Arc::new(AnnouncedType::unknown(this_node)));
         }

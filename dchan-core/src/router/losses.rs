@@ -1,4 +1,5 @@
-//! The lost messages of a router that the application has not been told of. A shutdown reports them.
+//! The lost messages of a router that the application has not been told of. A shutdown reports them. Of the
+//! router, this only calls `Router::update_losses_as_counted`.
 //!
 //! The ledger only counts losses, so they are numbered by that count. A flush reports all numbers from the opening of its
 //! sender on. A receipt or a dead letter reports one loss, whose number is not known, and takes the newest one off.
@@ -12,7 +13,7 @@ use parking_lot::Mutex;
 use rangemap::RangeSet;
 
 use super::Router;
-use crate::lane::{Ledger, Lost, Outcome, ReceiptCell};
+use crate::lane::{Lost, Outcome, ReceiptCell};
 
 /// The losses of one router. Receipts share it, because they may outlive the router.
 #[derive(Debug, Default)]
@@ -34,35 +35,6 @@ struct Tally {
     reported_singly: u64,
     /// How many of those have been taken off `unreported`.
     taken_off: u64,
-}
-
-impl Router {
-    /// Brings the losses up to date, and returns the ledger that they then agree with.
-    pub(crate) fn update_losses(&self) -> Ledger {
-        self.settle_taken_locally();
-        self.update_losses_as_counted()
-    }
-
-    fn update_losses_as_counted(&self) -> Ledger {
-        // These are read first, so that the ledger has each of them.
-        let reported_singly = self.losses.reported_singly();
-        let ledger = self.ledger_as_counted();
-        self.losses.update(self.lost_in(&ledger), reported_singly);
-        ledger
-    }
-
-    /// Returns the losses in a ledger of this router that a shutdown answers for.
-    pub(crate) fn lost_in(&self, ledger: &Ledger) -> Lost {
-        let mut lost = ledger.lost_without_copies();
-        if self.namespace.is_private() {
-            // The only receiver has declined these messages by closing. That is how a reader ends a stream early.
-            lost.dropped -= ledger.dropped.no_receiver;
-        } else if self.namespace.is_internal() || self.choice.is_for_queue() {
-            // The caller or the queue learns of each loss.
-            lost = Lost::default();
-        }
-        lost
-    }
 }
 
 impl Losses {
@@ -125,14 +97,14 @@ impl Losses {
         Lost { unknown: self.unknown.lock().take(), dropped: self.dropped.lock().take() }
     }
 
-    fn reported_singly(&self) -> Lost {
+    pub(super) fn reported_singly(&self) -> Lost {
         Lost {
             unknown: self.unknown.lock().reported_singly,
             dropped: self.dropped.lock().reported_singly,
         }
     }
 
-    fn update(&self, lost: Lost, reported_singly: Lost) {
+    pub(super) fn update(&self, lost: Lost, reported_singly: Lost) {
         self.unknown.lock().update(lost.unknown, reported_singly.unknown);
         self.dropped.lock().update(lost.dropped, reported_singly.dropped);
     }

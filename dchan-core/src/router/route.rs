@@ -2,13 +2,13 @@
 //!
 //! Most methods lock the lane or its inbox for a moment, so the caller must hold neither of these locks.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use super::LocalLane;
 use crate::{
     ReceiverId,
-    lane::Ledger,
-    peers::{Ahead, OutLane, OutLaneState, stop_lane},
+    lane::{Ledger, Target},
+    peers::{Ahead, OutLane, OutLaneState, Shared, stop_lane},
     wire::ReceiverKind,
 };
 
@@ -52,6 +52,16 @@ impl Route {
             Self::Remote(lane) => lane.receiver,
             Self::Local(lane) => lane.receiver(),
         }
+    }
+
+    /// The receiver that the lane leads to, and its node. `shared` is the state of this node.
+    #[inline]
+    pub(super) fn target(&self, shared: &Shared) -> Target {
+        let node = match self {
+            Self::Remote(lane) => lane.node,
+            Self::Local(_) => shared.me.id,
+        };
+        Target { node, receiver: self.receiver() }
     }
 
     /// Whether both are the same lane.
@@ -103,6 +113,32 @@ impl Route {
     /// Whether a dial of the receiver's node has failed, and there was no connection since.
     pub(super) fn is_unreachable(&self) -> bool {
         matches!(self, Self::Remote(lane) if lane.is_unreachable())
+    }
+
+    /// As [`is_answered`](Self::is_answered), and requests an answer. An idle lane does not attach itself to a new
+    /// connection, so its receiver would never answer in that one.
+    pub(super) fn is_answered_or_ask(&self) -> bool {
+        if let Self::Remote(lane) = self
+            && !lane.read(|out| out.lane.is_attached())
+        {
+            lane.update(|out| out.lane.request_credit());
+        }
+        self.is_answered()
+    }
+
+    /// Whether the lane leads to the receiver of subjects, which would drop a message or a job.
+    pub(super) fn takes_only_broadcasts(&self) -> bool {
+        self.receiver().takes_only_broadcasts()
+    }
+
+    /// The round trip to the receiver, which is zero within this process. A node that has not answered is the farthest.
+    pub(super) fn distance(&self) -> Duration {
+        match self {
+            Self::Local(_) => Duration::ZERO,
+            Self::Remote(lane) => {
+                lane.peer().and_then(|peer| peer.round_trip()).unwrap_or(Duration::MAX)
+            }
+        }
     }
 
     // ---- credit and messages ----

@@ -1,4 +1,5 @@
-//! Mirrors all messages of a channel to the observers that [tap](crate::Node::tap) it.
+//! Mirrors all messages of a channel to the observers that [tap](crate::Node::tap) it. It touches only the copies, and
+//! the lanes to the taps.
 //!
 //! Taps are receivers on a separate channel, so that they take no message from the real receivers. The router of that
 //! channel gets an encoded copy of each message that the tapped router accepts.
@@ -11,10 +12,10 @@ use std::sync::{
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use super::{Route, Router, selection::Outgoing};
+use super::{Route, Router, lanes::Lanes, selection::Outgoing};
 use crate::{
     Headers,
-    lane::{Encoding, Message, Meta},
+    lane::{CopyMark, Encoding, Message, Meta},
     wire::Flags,
 };
 
@@ -32,6 +33,25 @@ pub(crate) struct TapCopy {
     headers: Headers,
 }
 
+impl Taps {
+    /// Sets the router that gets copies of all messages, and returns the previous one.
+    pub(super) fn replace(&self, to: Option<Arc<Router>>) -> Option<Arc<Router>> {
+        let exist = to.is_some();
+        let before = std::mem::replace(&mut *self.router.lock(), to);
+        self.exist.store(exist, Ordering::Relaxed);
+        before
+    }
+
+    #[inline]
+    pub(super) fn exist(&self) -> bool {
+        self.exist.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn router(&self) -> Option<Arc<Router>> {
+        self.router.lock().clone()
+    }
+}
+
 impl TapCopy {
     /// Copies only the headers of `meta`. A tap must not affect the outcome of the message.
     pub(super) fn new(pieces: Vec<Bytes>, meta: Option<&Meta>) -> Box<Self> {
@@ -40,90 +60,32 @@ impl TapCopy {
             headers: meta.map(|meta| meta.headers.clone()).unwrap_or_default(),
         })
     }
-}
 
-impl Router {
-    /// Whether anyone taps the channel.
-    #[inline]
-    pub(crate) fn is_tapped(&self) -> bool {
-        self.taps.exist.load(Ordering::Relaxed)
-    }
-
-    /// The router that gets copies of all messages.
-    pub(crate) fn tap(&self) -> Option<Arc<Self>> {
-        self.taps.router.lock().clone()
-    }
-
-    /// Sets the router that gets copies of all messages. Returns the previous router, which the caller must release.
-    pub(crate) fn set_tap(&self, to: Option<Arc<Router>>) -> Option<Arc<Router>> {
-        let exist = to.is_some();
-        let before = std::mem::replace(&mut *self.taps.router.lock(), to);
-        self.taps.exist.store(exist, Ordering::Relaxed);
-
-        self.changes.on_change();
-        before
-    }
-
-    /// Waits until the channel is tapped, and returns the router that gets copies.
-    pub(crate) async fn wait_for_tap(&self) -> Arc<Self> {
-        loop {
-            if let Some(tap) = self.tap() {
-                return tap;
-            }
-            self.changes.wait_until(|| self.is_tapped()).await;
-        }
-    }
-
-    /// Encodes a copy of a message that is about to be sent, if the channel is tapped. If it cannot be encoded, the
-    /// taps miss it.
-    #[inline]
-    pub(crate) fn copy_for_taps(&self, message: &Outgoing) -> Option<Box<TapCopy>> {
-        if self.is_tapped() { encode_copy(message) } else { None }
-    }
-
-    /// Sends the copy of an accepted message to all taps. A tap with a full buffer misses it.
-    #[inline]
-    pub(crate) fn send_to_taps(&self, copy: Option<Box<TapCopy>>) {
-        if let Some(copy) = copy
-            && let Some(router) = self.tap()
-        {
-            router.copy_to_all(&copy);
-        }
-    }
-
-    /// Broadcasts a copy on the channel of the taps, without waiting: it goes into the lane of each receiver that has
-    /// buffer capacity.
+    /// Encodes a message that is about to be sent. `None` if it cannot be encoded.
     #[cold]
-    fn copy_to_all(&self, TapCopy { pieces, headers }: &TapCopy) {
-        let mut state = self.state.lock();
-        // Each copy uses up a number, so that a tap can tell how many it has missed. `None`: it is not retained.
-        let mark = state.broadcasts.next_mark(None);
-        state.broadcasts.on_sent(mark);
+    pub(super) fn encode(message: &Outgoing) -> Option<Box<Self>> {
+        let described = message.value.get()?.describe()?;
+        let pieces = vec![described.prefix().into(), described.message.into()];
+        Some(Self::new(pieces, message.meta.as_ref()))
+    }
 
-        let mut accepted = 0;
-        for route in state.lanes.values() {
-            let meta = Meta { headers: headers.clone(), copy: route.mark(mark), ..Meta::default() };
+    /// Puts the copy into each lane whose receiver has buffer capacity, as the broadcast `mark`. Returns how many lanes
+    /// have adopted it.
+    pub(super) fn put_all(&self, lanes: &Lanes, mark: CopyMark, max_message: u64) -> u64 {
+        let mut adopted = 0;
+        for route in lanes.active() {
+            let meta =
+                Meta { headers: self.headers.clone(), copy: route.mark(mark), ..Meta::default() };
             let encoding = Encoding::SelfDescribing;
-            let message = Message::encoded(Flags::COPY, pieces.clone(), encoding, meta);
-            let is_put = route.try_put_tap_copy(message, self.max_message);
+            let message = Message::encoded(Flags::COPY, self.pieces.clone(), encoding, meta);
+            let is_put = route.try_put_tap_copy(message, max_message);
             if is_put {
                 route.ahead().next_copy.store(mark.number + 1, Ordering::Relaxed);
-                accepted += 1;
+                adopted += 1;
             }
         }
-        // A lane does not count a message that it adopts as accepted.
-        state.retired.accepted += accepted;
-
-        drop(state);
-        self.routes.run_deferred_effects();
+        adopted
     }
-}
-
-#[cold]
-fn encode_copy(message: &Outgoing) -> Option<Box<TapCopy>> {
-    let described = message.value.get()?.describe()?;
-    let pieces = vec![described.prefix().into(), described.message.into()];
-    Some(TapCopy::new(pieces, message.meta.as_ref()))
 }
 
 impl Route {

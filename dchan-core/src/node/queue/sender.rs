@@ -175,7 +175,7 @@ impl QueueSender {
 
     /// Returns the maximum size of a job in bytes, including the schema of its type.
     pub fn max_message(&self) -> u64 {
-        self.router.max_message
+        self.router.max_message()
     }
 }
 

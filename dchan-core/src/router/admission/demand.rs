@@ -1,4 +1,4 @@
-//! Counts the messages that wait for credit.
+//! Counts the messages that wait for credit, and tells the lanes that it is given what to request or return for them.
 //!
 //! Senders read the counts to leave enough credit for these messages. Lanes read them to decide whether to request more
 //! credit, or to return the slots of a worker.
@@ -13,7 +13,8 @@ use super::restricted::{Restricted, RestrictedRequest};
 use crate::{
     ReceiverId,
     lane::Destination,
-    router::{backlog::Backlog, breaker::Breaker},
+    peers::OutLaneState,
+    router::{Choice, Route, backlog::Backlog, breaker::Breaker},
 };
 
 /// The messages that wait for credit, with their senders or in the backlog.
@@ -39,7 +40,7 @@ impl Demand {
 
     /// How many messages need credit and may go to this receiver, including those with a key.
     #[inline]
-    pub(super) fn at(&self, receiver: ReceiverId, breaker: &Breaker) -> u64 {
+    pub(in crate::router) fn at(&self, receiver: ReceiverId, breaker: &Breaker) -> u64 {
         let restricted = self.restricted.at(receiver);
         let without_key = if breaker.skips(receiver) {
             // A paused receiver still gets the requests that no other receiver may have.
@@ -62,22 +63,25 @@ impl Demand {
     }
 
     /// Whether any waiting message may go to only some of the receivers.
-    pub(super) fn has_restricted(&self) -> bool {
+    pub(in crate::router) fn has_restricted(&self) -> bool {
         self.restricted.exist()
     }
 
     /// Counts a sender that begins to wait.
-    pub(super) fn add_sender(&self) {
+    pub(in crate::router) fn add_sender(&self) {
         self.senders.fetch_add(1, Ordering::SeqCst);
     }
 
     /// Counts a sender that stops waiting. Returns how many others still wait.
-    pub(super) fn remove_sender(&self) -> usize {
+    pub(in crate::router) fn remove_sender(&self) -> usize {
         self.senders.fetch_sub(1, Ordering::SeqCst) - 1
     }
 
     /// Records that the message of a waiting sender may go only to `destination`, until the result is dropped.
-    pub(super) fn restrict<'a>(&'a self, destination: &'a Destination) -> RestrictedRequest<'a> {
+    pub(in crate::router) fn restrict<'a>(
+        &'a self,
+        destination: &'a Destination,
+    ) -> RestrictedRequest<'a> {
         self.restricted.begin(destination)
     }
 
@@ -99,6 +103,45 @@ impl Demand {
         } else {
             self.restricted.set_excluded(excluded);
             self.unkeyed.store(count, Ordering::Release);
+        }
+    }
+
+    /// Requests what each lane lacks to accept a message, except where no waiting message may go. This is for the
+    /// messages in the backlog, which have no sender in line that would ask for them.
+    pub(in crate::router) fn ask_for_credit(&self, routes: &[Route], breaker: &Breaker) {
+        for route in routes {
+            if self.at(route.receiver(), breaker) == 0 {
+                continue;
+            }
+            match route {
+                Route::Remote(lane) => lane.update(OutLaneState::admit_or_ask),
+                Route::Local(lane) => lane.admit_or_ask(),
+            };
+        }
+    }
+
+    /// Returns the unused slots that workers have reclaimed, and cancels requests for more, in each lane for which no
+    /// message needs credit.
+    pub(in crate::router) fn return_unneeded_slots(
+        &self,
+        routes: &[Route],
+        breaker: &Breaker,
+        choice: &Choice,
+    ) {
+        for route in routes {
+            if self.at(route.receiver(), breaker) > 0 {
+                continue;
+            }
+            match route {
+                Route::Remote(lane) => lane.update(|out| {
+                    // A queue keeps its request for slots until the worker reclaims some
+                    // (`owes_slots`). Otherwise its next burst would pass over a worker that was once full.
+                    if !choice.is_for_queue() || out.lane.owes_slots() {
+                        out.lane.return_unneeded_slots();
+                    }
+                }),
+                Route::Local(lane) => lane.return_unneeded_slots(),
+            }
         }
     }
 }

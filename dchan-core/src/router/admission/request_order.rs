@@ -8,16 +8,13 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     future::poll_fn,
-    sync::{
-        Arc,
-        atomic::{AtomicUsize, Ordering},
-    },
+    sync::atomic::{AtomicUsize, Ordering},
     task::{Poll, Waker},
 };
 
 use parking_lot::Mutex;
 
-use crate::{ReceiverId, router::Router};
+use crate::{ReceiverId, changes::Changes};
 
 /// The places of the waiting requests of a router.
 #[derive(Default)]
@@ -65,30 +62,53 @@ impl RequestOrder {
     pub(in crate::router) fn has_request_for(&self, server: ReceiverId) -> bool {
         !self.is_empty() && self.places.lock().has_older_for(server, u64::MAX)
     }
+
+    /// Takes the place behind all requests that wait, for a request to any server. `changes` is notified when it is
+    /// dropped.
+    pub(in crate::router) fn take_for_any<'a>(&'a self, changes: &'a Changes) -> PlaceForAny<'a> {
+        self.count.fetch_add(1, Ordering::SeqCst);
+
+        let mut places = self.places.lock();
+        let number = places.take_number();
+        places.for_any.insert(number, None);
+        PlaceForAny { order: self, changes, number }
+    }
+
+    /// Takes the place behind all requests that wait, for a request to `server`, and returns its number. The caller
+    /// must [release](Self::release_for_one) it.
+    pub(in crate::router) fn take_for_one(&self, server: ReceiverId) -> u64 {
+        self.count.fetch_add(1, Ordering::SeqCst);
+
+        let mut places = self.places.lock();
+        let number = places.take_number();
+        places.for_one.insert((server, number));
+        number
+    }
+
+    /// Whether a request for any server is older than the place `number`.
+    pub(in crate::router) fn has_older_for_any(&self, number: u64) -> bool {
+        self.places.lock().has_older_for_any(number)
+    }
+
+    /// Removes the place of a request to `server`. The caller must wake the line.
+    pub(in crate::router) fn release_for_one(&self, server: ReceiverId, number: u64) {
+        self.places.lock().for_one.remove(&(server, number));
+        self.count.fetch_sub(1, Ordering::SeqCst);
+    }
 }
 
 /// The place of a request that may go to any server. Dropping it lets the later requests go on.
 pub(in crate::router) struct PlaceForAny<'a> {
-    router: &'a Router,
+    order: &'a RequestOrder,
+    changes: &'a Changes,
     number: u64,
 }
 
-impl<'a> PlaceForAny<'a> {
-    /// Takes the place behind all requests that wait.
-    pub(in crate::router) fn take(router: &'a Router) -> Self {
-        let order = &router.request_order;
-        order.count.fetch_add(1, Ordering::SeqCst);
-
-        let mut places = order.places.lock();
-        let number = places.take_number();
-        places.for_any.insert(number, None);
-        Self { router, number }
-    }
-
+impl PlaceForAny<'_> {
     /// Waits until this is the oldest of the requests for any server.
     pub(in crate::router) async fn wait_until_oldest(&self) {
         poll_fn(|cx| {
-            let mut places = self.router.request_order.places.lock();
+            let mut places = self.order.places.lock();
             if !places.has_older_for_any(self.number) {
                 return Poll::Ready(());
             }
@@ -104,13 +124,13 @@ impl<'a> PlaceForAny<'a> {
 
     /// Whether no older request waits that may go to `server`.
     pub(in crate::router) fn is_next_at(&self, server: ReceiverId) -> bool {
-        !self.router.request_order.places.lock().has_older_for(server, self.number)
+        !self.order.places.lock().has_older_for(server, self.number)
     }
 }
 
 impl Drop for PlaceForAny<'_> {
     fn drop(&mut self) {
-        let order = &self.router.request_order;
+        let order = self.order;
         let mut places = order.places.lock();
         let own_waker = places.for_any.remove(&self.number);
         let oldest = places.for_any.values_mut().next().and_then(Option::take);
@@ -122,41 +142,6 @@ impl Drop for PlaceForAny<'_> {
             oldest.wake();
         }
         // Requests for one server wait for `changes`.
-        self.router.changes.on_change();
-    }
-}
-
-/// The place of a request for one server. Dropping it lets the later requests go on.
-pub(crate) struct PlaceForOne {
-    router: Arc<Router>,
-    pub(in crate::router) server: ReceiverId,
-    number: u64,
-}
-
-impl PlaceForOne {
-    /// Takes the place behind all requests that wait.
-    pub(crate) fn take(router: &Arc<Router>, server: ReceiverId) -> Self {
-        let order = &router.request_order;
-        order.count.fetch_add(1, Ordering::SeqCst);
-
-        let mut places = order.places.lock();
-        let number = places.take_number();
-        places.for_one.insert((server, number));
-        Self { router: router.clone(), server, number }
-    }
-
-    /// Whether no older request for any server waits. The caller keeps the order of those for this server.
-    pub(in crate::router) fn is_next(&self) -> bool {
-        !self.router.request_order.places.lock().has_older_for_any(self.number)
-    }
-}
-
-impl Drop for PlaceForOne {
-    fn drop(&mut self) {
-        let order = &self.router.request_order;
-        order.places.lock().for_one.remove(&(self.server, self.number));
-        order.count.fetch_sub(1, Ordering::SeqCst);
-
-        self.router.line.wake_first();
+        self.changes.on_change();
     }
 }

@@ -104,7 +104,7 @@ impl Restricted {
 }
 
 /// A request that waits beside the line.
-pub(super) struct RestrictedRequest<'a> {
+pub(in crate::router) struct RestrictedRequest<'a> {
     restricted: &'a Restricted,
     destination: &'a Destination,
 }

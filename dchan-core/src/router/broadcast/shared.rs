@@ -1,4 +1,4 @@
-//! Encodes a broadcast once for all lanes to other nodes.
+//! Encodes a broadcast once for all lanes to other nodes. It touches only those lanes and their [`Source`].
 //!
 //! Each lane then holds only a slice of the shared bytes. The router's [`Source`] decides whether those travel directly
 //! or through a tree of relays (protocol rules 70 to 75).
@@ -7,20 +7,18 @@
 //! receiver needs more of the type's schema. A type that postcard cannot represent is *named*: written with field
 //! names. Its messages are *described*, which means that each begins with its own schema and needs no shape.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
+use std::{collections::BTreeSet, sync::Arc};
 
 use super::marked;
 use crate::{
-    LaneId, ReceiverId,
+    LaneId,
     lane::{CopyMark, Encodable, Outbound, SharedEncoder, SharedMessage},
-    peers::{OutLane, OutLaneState, Source},
+    peers::{OutLaneState, Source},
     router::{
-        Route, Router, State,
+        Route,
         admission::on_filled_frame,
         encode::{encode_for_all, log_len_for},
+        lanes::Lanes,
         selection::{Outgoing, is_named, try_begin_type},
     },
     wire::CHUNK,
@@ -33,7 +31,7 @@ const MAX_CHEAP_NODES: usize = 8;
 
 /// What a router needs to share broadcasts among its lanes. It is created by the first broadcast to several.
 pub(super) struct Sharing {
-    pub(super) source: Arc<Source>,
+    source: Arc<Source>,
     encoder: SharedEncoder,
     /// The lanes that the source knows.
     lanes: LaneSet,
@@ -59,34 +57,53 @@ pub(super) struct SharedCopy {
     source: Arc<Source>,
 }
 
-impl Router {
-    /// Encodes a message for all of `lanes` that lead to other nodes. `None` if that does not pay, or if each lane must
-    /// encode the message itself: it has a private sender, or fails to encode, which that lane then reports. A private
-    /// sender is the `Sender` of a private channel inside the value.
-    pub(super) fn share(
-        &self,
-        state: &mut State,
-        lanes: &[Route],
+impl Sharing {
+    pub(super) fn new(source: Arc<Source>) -> Self {
+        Self {
+            source,
+            encoder: SharedEncoder::default(),
+            lanes: LaneSet::default(),
+            has_few_nodes: false,
+            uncharged: 0,
+        }
+    }
+
+    pub(super) fn source(&self) -> Arc<Source> {
+        self.source.clone()
+    }
+
+    /// Tells the source of any change of the lanes.
+    pub(super) fn follow(&mut self, lanes: &Lanes) {
+        let mut set = LaneSet::default();
+        for lane in lanes.active_remote() {
+            set.count += 1;
+            set.highest_id = set.highest_id.max(Some(lane.id));
+        }
+
+        if self.lanes != set {
+            self.lanes = set;
+            let nodes: BTreeSet<_> = lanes.active_remote().map(|lane| lane.node).collect();
+            self.has_few_nodes = nodes.len() == set.count && nodes.len() <= MAX_CHEAP_NODES;
+            self.source.set_lanes(lanes.active_remote().map(Arc::downgrade).collect());
+        }
+    }
+
+    /// Encodes a message for the `count` lanes in `remote`. `None` if that does not pay, or if each lane must encode
+    /// the message itself: it has a private sender, or fails to encode, which that lane then reports. A private sender
+    /// is the `Sender` of a private channel inside the value.
+    pub(super) fn encode<'a>(
+        &mut self,
+        mut remote: impl Iterator<Item = &'a Route>,
+        count: usize,
         message: &Outgoing,
         bytes: u32,
         mark: CopyMark,
+        max_message: u64,
     ) -> Option<SharedCopy> {
         let value = message.value.get()?;
-        let mut remote = lanes.iter().filter(|route| matches!(route, Route::Remote(_)));
-        let count = remote.clone().count();
-        let min_lanes = if self.peers.shared.config.broadcasts.eager {
-            1
-        } else {
-            2
-        };
-        if count < min_lanes {
-            return None;
-        }
-
-        let sharing = self.sharing(state);
-        let is_cheap = sharing.has_few_nodes && bytes < CHEAP_COPY_BYTES;
+        let is_cheap = self.has_few_nodes && bytes < CHEAP_COPY_BYTES;
         // Even a cheap broadcast is shared if the source sends it through relays. Asking may start that stream.
-        if is_cheap && !sharing.source.needs_stream(bytes.into(), count) {
+        if is_cheap && !self.source.needs_stream(bytes.into(), count) {
             return None;
         }
 
@@ -94,61 +111,28 @@ impl Router {
         let meta = marked(message, remote.find_map(|route| route.mark(mark)));
         let is_described = is_named(value.sent_type());
         let mut shape = None;
-        let encoded =
-            sharing
-                .encoder
-                .encode(meta.as_ref(), (bytes.into(), self.max_message), |writer| {
-                    shape = encode_for_all(value, is_described, writer)?;
-                    Ok(())
-                });
+        let encoded = self.encoder.encode(meta.as_ref(), (bytes.into(), max_message), |writer| {
+            shape = encode_for_all(value, is_described, writer)?;
+            Ok(())
+        });
         let encoded = encoded.ok()?;
         // A value with a private sender has no shape here.
         let shape = shape?;
 
         // A sending task must yield now and then, which is counted by the frames that it fills. These bytes fill no
         // frame of a lane, so each chunk of them is counted as one.
-        sharing.uncharged += u64::from(bytes);
-        if sharing.uncharged >= CHUNK as u64 {
-            sharing.uncharged = 0;
+        self.uncharged += u64::from(bytes);
+        if self.uncharged >= CHUNK as u64 {
+            self.uncharged = 0;
             on_filled_frame();
         }
 
-        let source = sharing.source.clone();
+        let source = self.source.clone();
         Some(SharedCopy {
             message: source.append(encoded, count),
             shape: if is_described { None } else { Some(shape) },
             source,
         })
-    }
-
-    /// Returns the state for sharing, after it has told the source of any change of the lanes.
-    fn sharing<'a>(&self, state: &'a mut State) -> &'a mut Sharing {
-        let stream = state.broadcasts.stream;
-        let sharing = state.broadcasts.sharing.get_or_insert_with(|| {
-            Box::new(Sharing {
-                source: self.peers.new_source(self.namespace.clone(), stream),
-                encoder: SharedEncoder::default(),
-                lanes: LaneSet::default(),
-                has_few_nodes: false,
-                uncharged: 0,
-            })
-        });
-
-        let mut lanes = LaneSet::default();
-        for lane in remote_lanes(&state.lanes) {
-            lanes.count += 1;
-            lanes.highest_id = lanes.highest_id.max(Some(lane.id));
-        }
-
-        if sharing.lanes != lanes {
-            sharing.lanes = lanes;
-            let nodes: BTreeSet<_> = remote_lanes(&state.lanes).map(|lane| lane.node).collect();
-            sharing.has_few_nodes = nodes.len() == lanes.count && nodes.len() <= MAX_CHEAP_NODES;
-            sharing
-                .source
-                .set_lanes(remote_lanes(&state.lanes).map(Arc::downgrade).collect());
-        }
-        sharing
     }
 }
 
@@ -188,11 +172,4 @@ impl SharedCopy {
         }
         true
     }
-}
-
-fn remote_lanes(lanes: &BTreeMap<ReceiverId, Route>) -> impl Iterator<Item = &Arc<OutLane>> {
-    lanes.values().filter_map(|route| match route {
-        Route::Remote(lane) => Some(lane),
-        Route::Local(_) => None,
-    })
 }

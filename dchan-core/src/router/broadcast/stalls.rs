@@ -1,4 +1,4 @@
-//! Tracks the slow receivers that block broadcasts, for the cluster overview (`dchan top`).
+//! Tracks the slow receivers that block broadcasts, for the cluster overview (`dchan top`). It only reads lanes.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -7,7 +7,8 @@ use tokio::time::Instant;
 use crate::{
     ReceiverId,
     lane::Target,
-    router::{Route, Router},
+    peers::Shared,
+    router::{Route, lanes::Lanes},
 };
 
 /// The receivers that are blocking the current broadcast. It is empty once that broadcast has been sent.
@@ -46,20 +47,17 @@ impl Stalls {
             self.0.insert(route.receiver(), Stall { since, position });
         }
     }
-}
 
-impl Router {
     /// The receivers that hold up broadcasts, and for how long each has taken nothing meanwhile.
-    pub(crate) fn stalls(&self) -> Vec<(Target, Duration)> {
-        let state = self.state.lock();
+    pub(super) fn list(&self, lanes: &Lanes, shared: &Shared) -> Vec<(Target, Duration)> {
         let mut stalls = Vec::new();
-        for (receiver, stall) in &state.broadcasts.stalls.0 {
+        for (receiver, stall) in &self.0 {
             // The record is that of the last attempt to broadcast, and the receiver may have left or moved on since.
-            if let Some(route) = state.lanes.get(receiver)
+            if let Some(route) = lanes.active_to(*receiver)
                 && route.is_open()
                 && position_if_busy(route) == Some(stall.position)
             {
-                stalls.push((self.target(route), stall.since.elapsed()));
+                stalls.push((route.target(shared), stall.since.elapsed()));
             }
         }
         stalls

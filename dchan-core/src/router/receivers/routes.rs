@@ -1,7 +1,8 @@
-//! The read-mostly list of a namespace's lanes, with a snapshot for each thread.
+//! The read-mostly list of a namespace's lanes, with a snapshot for each thread. It touches only those lanes.
 
 use std::{
     cell::{RefCell, RefMut},
+    collections::BTreeSet,
     slice,
     sync::{
         Arc, OnceLock,
@@ -14,6 +15,8 @@ use thread_local::ThreadLocal;
 
 use crate::{
     ReceiverId,
+    lane::Target,
+    peers::Shared,
     router::{LocalLane, Route},
 };
 
@@ -103,6 +106,76 @@ impl Routes {
         }
     }
 
+    /// Whether these are the lanes, in this order.
+    pub(in crate::router) fn are(&self, routes: &[Route]) -> bool {
+        let own = self.load_all();
+        routes.len() == own.len() && routes.iter().zip(own.iter()).all(|(route, own)| route.is(own))
+    }
+
+    /// Returns the present lanes, without locking any of them.
+    pub(in crate::router) fn lane_snapshot(&self) -> LaneSnapshot {
+        LaneSnapshot(self.load_all())
+    }
+
+    /// The receivers to which there are lanes, one on each node. Some may not have answered yet, or lack credit.
+    pub(in crate::router) fn targets(&self, shared: &Shared) -> Vec<Target> {
+        let mut targets: Vec<_> = self.load().iter().map(|route| route.target(shared)).collect();
+        targets.sort_by_key(|target| (target.node, target.receiver));
+        targets.dedup_by_key(|target| target.node);
+        targets
+    }
+
+    // ---- whether the receivers are ready ----
+
+    /// Counts the receivers that have answered, and requests an answer from the others.
+    pub(in crate::router) fn count_answered_or_ask(&self) -> usize {
+        self.load_all().iter().filter(|route| route.is_answered_or_ask()).count()
+    }
+
+    /// Whether each of these receivers has a lane, and has answered it. Requests the missing answers.
+    pub(in crate::router) fn have_answered_or_ask(
+        &self,
+        receivers: impl Iterator<Item = ReceiverId>,
+    ) -> bool {
+        let routes = self.load_all();
+        let mut have_all_answered = true;
+        for receiver in receivers {
+            let route = routes.iter().find(|route| route.receiver() == receiver);
+            have_all_answered &= route.is_some_and(Route::is_answered_or_ask);
+        }
+        have_all_answered
+    }
+
+    /// Whether there are at least `count` lanes, and each receiver has answered or its node could not be reached.
+    /// Requests the missing answers.
+    pub(in crate::router) fn are_known_or_ask(&self, count: usize) -> bool {
+        let routes = self.load_all();
+        // The loop does not end early, so that all receivers are asked at once.
+        let mut are_all_known = true;
+        for route in routes.iter() {
+            are_all_known &= route.is_answered_or_ask() || route.is_unreachable();
+        }
+        are_all_known && routes.len() >= count
+    }
+
+    /// Whether all workers have lent slots, or there are fewer than two. Asks those that have lent none.
+    pub(in crate::router) fn have_all_lent_or_ask(&self) -> bool {
+        let routes = self.load();
+        if routes.len() < 2 {
+            return true;
+        }
+
+        // The loop does not end early, so that all workers are asked at once.
+        let mut have_all_lent = true;
+        for route in routes.iter() {
+            // A lane has a load only if it has credit.
+            have_all_lent &= route.load_or_ask(false).is_some();
+        }
+        have_all_lent
+    }
+
+    // ---- for each message, without a lock ----
+
     /// Returns the only lane, if that is known at no cost. It may have ended a moment ago.
     #[inline]
     pub(in crate::router) fn only(&self) -> Option<&Route> {
@@ -160,5 +233,16 @@ impl Routes {
         // other order, an old list could be taken for the new one.
         let version = self.version.load(Ordering::Acquire);
         Snapshot { version, routes: self.load() }
+    }
+}
+
+/// The lanes that a router had at some moment. They may have ended since.
+pub(crate) struct LaneSnapshot(Arc<[Route]>);
+
+impl LaneSnapshot {
+    /// The receivers that have answered by now, and so know of the router's senders.
+    pub(crate) fn into_answered(self) -> BTreeSet<ReceiverId> {
+        let answered = self.0.iter().filter(|route| route.has_ever_answered());
+        answered.map(Route::receiver).collect()
     }
 }

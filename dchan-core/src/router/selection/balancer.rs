@@ -10,6 +10,7 @@ use std::sync::{
 
 use crate::{
     Pick,
+    lane::Destination,
     peers::{OutLane, OutLaneState},
     router::{LocalLane, Route, admission::Claim, breaker::Breaker},
 };
@@ -30,15 +31,10 @@ impl Balancer {
         Self { next: AtomicUsize::new(first), pick, counts_calls }
     }
 
-    /// Whether the senders have asked for a strategy.
-    pub(super) fn has_pick(&self) -> bool {
-        self.pick.is_some()
-    }
-
     /// Calls `visit` with each lane, the preferred one first, until it returns something. Leaves out the lanes that the
     /// circuit breaker skips.
     #[inline]
-    pub(super) fn visit<R>(
+    pub(in crate::router) fn visit<R>(
         &self,
         routes: &[Route],
         breaker: &Breaker,
@@ -51,6 +47,28 @@ impl Balancer {
             (several, None) => self.visit_in_turn(several, visit),
             (several, Some(pick)) => self.visit_picked(pick, several, visit),
         }
+    }
+
+    /// As [`visit`](Self::visit), for a request to `destination`.
+    #[inline]
+    pub(in crate::router) fn visit_servers<R>(
+        &self,
+        routes: &[Route],
+        breaker: &Breaker,
+        destination: &Destination,
+        mut visit: impl FnMut(&Route) -> Option<R>,
+    ) -> Option<R> {
+        // The default strategy of clients compares any two servers, so it applies only if all may get the request.
+        let compares_two =
+            self.pick.is_none() && !breaker.has_pauses() && *destination == Destination::Any;
+        if compares_two
+            && let Some(route) = self.less_busy_of_two(routes)
+            && let Some(found) = visit(route)
+        {
+            return Some(found);
+        }
+
+        self.visit(routes, breaker, visit)
     }
 
     /// Round robin: calls `visit` with each of several lanes, the next in turn first, until it returns something.
@@ -130,7 +148,7 @@ impl Balancer {
     /// Compares the next lane in turn with one other, and returns the one with fewer unanswered calls (a deterministic
     /// variant of the power of two choices). Returns `None` if there are fewer than two lanes. Slow calls are spread
     /// nearly as evenly as by comparing all lanes, and fast calls go round robin.
-    pub(super) fn less_busy_of_two<'a>(&self, routes: &'a [Route]) -> Option<&'a Route> {
+    fn less_busy_of_two<'a>(&self, routes: &'a [Route]) -> Option<&'a Route> {
         let lanes = routes.len();
         if lanes < 2 {
             return None;
@@ -165,7 +183,7 @@ impl Route {
     /// credit for another message, returns `None` and requests some: a worker lends slots only to lanes that want them,
     /// so the least busy worker may have lent none.
     #[inline]
-    pub(super) fn load_or_ask(&self, counts_calls: bool) -> Option<u64> {
+    pub(in crate::router) fn load_or_ask(&self, counts_calls: bool) -> Option<u64> {
         let unsettled = match self {
             Self::Remote(lane) => {
                 let Some(unsettled) = lane.load() else {

@@ -15,31 +15,32 @@
 //! the FIFO queue of senders that wait for credit. `state.retired` is the ledger for all that happens to messages
 //! outside a lane.
 
-mod placement;
-
 use std::{
     ops::Deref,
-    sync::{Arc, Weak, atomic::Ordering},
+    sync::{Arc, atomic::Ordering},
     time::Duration,
 };
 
-use parking_lot::{Mutex, MutexGuard};
-use tokio::time::{Instant, sleep_until};
+use parking_lot::MutexGuard;
+use tokio::time::Instant;
 use tracing::warn;
 
-use self::placement::Placement;
-use super::{
-    Route, Router, State,
-    backlog::{Delayed, FailedAttempt},
-    breaker::count_failures,
-    fate::{Circumstances, Fate, Reason},
-    flush::follow,
-};
+use super::{Router, State};
 use crate::{
     ReceiverId,
-    base::retry::Failure,
+    base::{retry::Failure, secrets::without_quoted_value},
     budget::{Allowance, Budget, MemoryReservation},
     lane::{Destination, Key, Message, ReceiptCell, Returned},
+    router::{
+        Route,
+        backlog::{Delayed, FailedAttempt, MAX_LETTER_BYTES, MAX_LETTERS},
+        breaker::count_failures,
+        dead_letter::Letter,
+        fate::{Circumstances, Fate, Reason},
+        flush::{Flush, follow},
+        lanes::RemovedLane,
+        placement::{Parts, Placement},
+    },
 };
 
 /// How often a router checks the memory budget while it is exhausted. Other channels release memory without notice.
@@ -49,28 +50,15 @@ const BUDGET_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// error would otherwise get the message again after each restart, for ever.
 const MAX_DEPARTED_RECEIVERS: usize = 15;
 
-/// A part of the router's [`State`] that all modules can read, but only this one can change.
+/// A part of the router's [`State`] that the whole coordinator can read, but only this module can change.
 #[derive(Default)]
 pub(super) struct Dispatched<T>(T);
-
-/// The earliest deadline for which a task is waiting. A router without deadlines has no such task.
-#[derive(Default)]
-pub(super) struct Timer(Mutex<Option<Instant>>);
 
 /// A change of a router that is in progress. It holds the lock of the state.
 pub(super) struct Dispatch<'a> {
     router: &'a Router,
     pub(super) state: MutexGuard<'a, State>,
     effects: Effects,
-}
-
-/// What a lane was doing when it was removed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum RemovedLane {
-    /// It was among the lanes for new messages.
-    Active,
-    /// The router had stopped it.
-    Draining,
 }
 
 /// The work that must wait until the lock is released, because it runs code of the application, or code that calls the
@@ -122,38 +110,69 @@ impl Router {
         }
     }
 
-    /// Dispatches at `deadline`, unless that will happen by then anyway. The caller may hold any lock.
-    pub(super) fn dispatch_at(&self, deadline: Instant) {
-        let shared = &self.peers.shared;
-        let mut next = self.timer.0.lock();
-        if next.is_some_and(|next| next <= deadline) || shared.stopping.is_cancelled() {
-            return;
-        }
-        *next = Some(deadline);
-        drop(next);
-
-        // A task that waits for a later deadline is not cancelled. It only dispatches once more.
-        let router = self.me.clone();
-        shared.spawn_until_stopped(async move {
-            sleep_until(deadline).await;
-            if let Some(router) = router.upgrade() {
-                router.timer.on_expired(deadline);
-                router.change(|_| ());
-            }
-        });
+    /// Dispatches because a deadline of the timer has come.
+    pub(in crate::router) fn on_timer(&self, deadline: Instant) {
+        self.timer.on_expired(deadline);
+        self.change(|_| ());
     }
 
     fn begin_dispatch(&self) -> Dispatch<'_> {
         Dispatch { router: self, state: self.state.lock(), effects: Effects::default() }
     }
-}
 
-impl Timer {
-    /// Records that no task waits for `deadline` any more. Another deadline may have replaced it meanwhile, and stays.
-    fn on_expired(&self, deadline: Instant) {
-        let mut next = self.0.lock();
-        if *next == Some(deadline) {
-            *next = None;
+    // ---- the effects of a change, which run without the lock ----
+
+    /// Logs that a pause has begun, unless the receiver still gets messages because there is no better one.
+    fn log_pause(&self, receiver: ReceiverId, pause: Duration) {
+        if let Some(route) = self.routes.find(receiver)
+            && self.breaker.skips(receiver)
+            && let Some(held) = self.peers.shared.log.pass("left alone")
+        {
+            let peer = route.target(&self.peers.shared).node;
+            let suppressed = held.lines();
+            warn!(namespace = %self.namespace, %receiver, %peer, ?pause, suppressed, "calls or jobs keep failing at a receiver, which gets no new ones for a while");
+        }
+    }
+
+    /// Sends a message as a dead letter, or logs it if there is no dead-letter channel. The state must not be locked,
+    /// because another router accepts the letter.
+    fn send_dead_letter(&self, message: Message, reason: &str) {
+        if self.namespace.is_service() || self.choice.is_for_queue() {
+            // The caller or the queue gets the error.
+            return;
+        }
+
+        let shared = &self.peers.shared;
+        let attempts = message.flags.attempts();
+        let Some(dead_letters) = self.policy.get().and_then(|policy| policy.dead_letters.as_ref())
+        else {
+            if let Some(held) = shared.log.pass("given up") {
+                let suppressed = held.lines();
+                let reason = &*without_quoted_value(reason);
+                warn!(namespace = %self.namespace, attempts, reason, suppressed, "message given up");
+            }
+            return;
+        };
+
+        let letter = Letter::new(reason, attempts, &self.namespace, shared.me.id);
+        let receipt = message.meta.receipt.clone();
+        if let Some(enclosed) = letter.enclose(message, self.max_message()) {
+            // If the letter is lost too, its own channel counts that.
+            self.losses.on_dead_letter(receipt.as_deref());
+            dead_letters.accept_letter(enclosed);
+        }
+    }
+
+    /// Accepts a dead letter of another channel. Logs only the first time that older letters are dropped for a new one.
+    fn accept_letter(&self, letter: Message) {
+        let has_dropped = self.change(|dispatch| dispatch.accept_letter(letter));
+        if !has_dropped {
+            return;
+        }
+
+        let has_logged = self.has_dropped_letters.swap(true, Ordering::Relaxed);
+        if !has_logged {
+            warn!(namespace = %self.namespace, most = MAX_LETTERS, bytes = MAX_LETTER_BYTES, "nobody receives dead letters: the oldest are dropped");
         }
     }
 }
@@ -169,10 +188,10 @@ impl Dispatch<'_> {
     }
 
     /// Accepts a dead letter of another channel. Returns whether older letters were dropped for it.
-    pub(super) fn accept_letter(&mut self, letter: Message) -> bool {
+    fn accept_letter(&mut self, letter: Message) -> bool {
         self.state.retired.accepted += 1;
         self.effects.has_progressed = true;
-        if self.state.ended {
+        if self.state.lanes.have_ended() {
             self.give_up(letter, Reason::NoReceiver);
             return false;
         }
@@ -280,9 +299,11 @@ impl Dispatch<'_> {
         self.state.backlog.0.push_returned(ready);
     }
 
-    /// Returns the receipts of all messages in the backlog, for a flush. A message without a receipt gets one.
-    pub(super) fn follow_backlog(&mut self) -> Vec<Weak<ReceiptCell>> {
-        self.state.backlog.0.iter_mut().map(follow).collect()
+    /// Begins a flush, which waits for all messages that are in a lane or in the backlog now.
+    pub(super) fn begin_flush(&mut self) -> Flush {
+        let State { backlog, flushes, lanes, .. } = &mut *self.state;
+        let receipts = backlog.0.iter_mut().map(follow).collect();
+        flushes.begin(lanes, receipts)
     }
 
     /// Counts a message as given up. Its receipt is settled once the lock is released.
@@ -303,17 +324,23 @@ impl Dispatch<'_> {
     /// Adds a lane that was just opened.
     pub(super) fn add_lane(&mut self, route: Route) {
         self.effects.opened.push(route.clone());
-        self.state.lanes.0.insert(route.receiver(), route);
+        self.state.lanes.0.insert(route);
         self.on_lanes_changed();
     }
 
     /// Stops the lane to a receiver, if there is one. It drains: it accepts no more messages, returns those that are
     /// unsent, and ends when the others are settled.
     pub(super) fn stop_lane(&mut self, receiver: ReceiverId) {
-        if let Some(route) = self.state.lanes.0.remove(&receiver) {
-            self.state.draining.0.push(route.clone());
+        if let Some(route) = self.state.lanes.0.begin_draining(receiver) {
             self.effects.stopped.push(route);
             self.on_lanes_changed();
+        }
+    }
+
+    /// Stops all lanes, and lets no more be opened.
+    pub(super) fn end_lanes(&mut self) {
+        for receiver in self.state.lanes.0.end() {
+            self.stop_lane(receiver);
         }
     }
 
@@ -321,17 +348,11 @@ impl Dispatch<'_> {
     pub(super) fn remove_lane(&mut self, route: &Route) -> Option<RemovedLane> {
         self.effects.has_progressed = true;
 
-        // The receiver may have a new lane already, while this one was draining.
-        let receiver = route.receiver();
-        if self.state.lanes.get(&receiver).is_some_and(|active| active.is(route)) {
-            self.state.lanes.0.remove(&receiver);
+        let removed = self.state.lanes.0.remove(route);
+        if removed == Some(RemovedLane::Active) {
             self.on_lanes_changed();
-            return Some(RemovedLane::Active);
         }
-
-        let position = self.state.draining.iter().position(|draining| draining.is(route))?;
-        self.state.draining.0.remove(position);
-        Some(RemovedLane::Draining)
+        removed
     }
 
     /// Records that the lanes or their order have changed, or that a receiver has turned out to be unreachable. The end
@@ -347,7 +368,7 @@ impl Dispatch<'_> {
 
         let State { backlog, lanes, slot_lanes, .. } = &mut *self.state;
         match backlog.keyed().receiver_of(key) {
-            Some(receiver) => lanes.get(&receiver).cloned(),
+            Some(receiver) => lanes.active_to(receiver).cloned(),
             None => self.router.keys.find_lane(key, slot_lanes, lanes, &self.router.routes),
         }
     }
@@ -378,7 +399,7 @@ impl Dispatch<'_> {
         let budget_check = self.update_gate();
         let deadlines = [pause_end, budget_check, self.state.backlog.next_deadline()];
         if let Some(deadline) = deadlines.into_iter().flatten().min() {
-            router.dispatch_at(deadline);
+            router.timer.dispatch_at(deadline);
         }
 
         let needs_credit = self.state.backlog.unkeyed().len() > 0;
@@ -392,7 +413,7 @@ impl Dispatch<'_> {
     fn publish_lanes(&mut self) {
         let router = self.router;
         let before = router.routes.load_all();
-        let routes = router.ordered(&self.state);
+        let routes = self.state.lanes.ordered(&router.choice);
 
         // Only delayed messages need to know which receivers are new: those may be able to decode them.
         let mut new_receivers = Vec::new();
@@ -435,7 +456,7 @@ impl Dispatch<'_> {
         // A hash slot stays with a draining lane until its messages there are settled, so keyed messages may have been
         // assigned to a receiver that accepts no more. Their receivers are looked for again.
         let State { backlog, lanes, .. } = &mut *self.state;
-        if backlog.keyed().demand().any(|(receiver, _)| !lanes.contains_key(&receiver)) {
+        if backlog.keyed().demand().any(|(receiver, _)| !lanes.has_active_to(receiver)) {
             backlog.0.on_receivers_changed(&[]);
         }
         self.assign_keys();
@@ -455,7 +476,18 @@ impl Dispatch<'_> {
     fn place(&mut self) {
         let router = self.router;
         let State { backlog, lanes, flushes, .. } = &mut *self.state;
-        let mut placement = Placement::new(router, flushes.are_waiting());
+        let parts = Parts {
+            routes: &router.routes,
+            breaker: &router.breaker,
+            timer: &router.timer,
+            keys: &router.keys,
+            line: &router.line,
+            gate: &router.gate,
+            choice: &router.choice,
+            shared: &router.peers.shared,
+            max_message: router.max_message(),
+        };
+        let mut placement = Placement::new(parts, flushes.are_waiting());
         let unreadable = placement.run(&mut backlog.0, lanes);
 
         self.effects.spent = placement.spent;
@@ -489,7 +521,7 @@ impl Dispatch<'_> {
         let Destination::Unreadable(failed) = &message.meta.destination else {
             return false;
         };
-        let departed = failed.iter().filter(|receiver| !self.state.lanes.contains_key(receiver));
+        let departed = failed.iter().filter(|receiver| !self.state.lanes.has_active_to(**receiver));
         departed.count() >= MAX_DEPARTED_RECEIVERS
     }
 
@@ -498,7 +530,7 @@ impl Dispatch<'_> {
         let router = self.router;
         let State { backlog, memory, .. } = &mut *self.state;
 
-        if router.has_workers.load(Ordering::Relaxed) || backlog.delayed_len() > 0 {
+        if router.receivers.has_workers() || backlog.delayed_len() > 0 {
             // Jobs may wait for long, and other messages must not wait for that memory.
             memory.0.move_to(&router.peers.shared.job_budget);
         }
@@ -541,7 +573,7 @@ impl Effects {
         if needs_credit {
             router.ask_for_credit();
         }
-        if router.has_workers.load(Ordering::Relaxed) {
+        if router.receivers.has_workers() {
             // Slots may have been kept for messages that have gone elsewhere.
             router.return_unneeded_slots();
         }

@@ -1,4 +1,4 @@
-//! Moves messages from the backlog into the lanes that accept them.
+//! Moves messages from the backlog into the lanes that accept them. Of the router, it touches only [`Parts`].
 //!
 //! The backlog decides the order of its messages, and *offers* them one by one. This module finds a lane for each.
 //!
@@ -6,22 +6,28 @@
 //! FIFO queue of senders that wait for credit. Keyed messages may enter their lane ahead of its credit, and alternate
 //! with the line so that neither starves.
 
-use std::{collections::BTreeMap, slice};
+use std::slice;
 
+use super::{
+    Choice, LocalLane, Route,
+    admission::Line,
+    backlog::{Backlog, Offered, Waiting},
+    breaker::Breaker,
+    gate::Gate,
+    keys::Keys,
+    lanes::Lanes,
+    receivers::Routes,
+    timer::Timer,
+};
 use crate::{
-    ReceiverId,
     lane::{Destination, EncodeFault, Message},
-    peers::{Missing, OutLaneState},
-    router::{
-        LocalLane, Route, Router,
-        backlog::{Backlog, Offered, Waiting},
-    },
+    peers::{Missing, OutLaneState, Shared},
 };
 
 /// One pass that moves messages from the backlog into the lanes that accept them. The caller holds the lock of the
 /// router's state.
 pub(super) struct Placement<'a> {
-    router: &'a Router,
+    parts: Parts<'a>,
     /// A flush is waiting, so receivers must acknowledge these messages at once.
     is_flushing: bool,
     /// Any message has entered a lane.
@@ -31,6 +37,20 @@ pub(super) struct Placement<'a> {
     pub(super) spent: Vec<Message>,
     /// Messages that cannot be encoded, or are too large for the receivers with credit.
     pub(super) unsendable: Vec<Message>,
+}
+
+/// What a placement needs of its router.
+#[derive(Clone, Copy)]
+pub(super) struct Parts<'a> {
+    pub(super) routes: &'a Routes,
+    pub(super) breaker: &'a Breaker,
+    pub(super) timer: &'a Timer,
+    pub(super) keys: &'a Keys,
+    pub(super) line: &'a Line,
+    pub(super) gate: &'a Gate,
+    pub(super) choice: &'a Choice,
+    pub(super) shared: &'a Shared,
+    pub(super) max_message: u64,
 }
 
 /// Which credit a lane needs to accept a message.
@@ -51,23 +71,19 @@ enum Adoption {
 }
 
 impl<'a> Placement<'a> {
-    pub(super) fn new(router: &'a Router, is_flushing: bool) -> Self {
-        Self { router, is_flushing, has_placed: false, spent: Vec::new(), unsendable: Vec::new() }
+    pub(super) fn new(parts: Parts<'a>, is_flushing: bool) -> Self {
+        Self { parts, is_flushing, has_placed: false, spent: Vec::new(), unsendable: Vec::new() }
     }
 
     /// Places the keyed messages, and then the others. Returns the messages that no receiver can decode.
-    pub(super) fn run(
-        &mut self,
-        backlog: &mut Backlog,
-        lanes: &BTreeMap<ReceiverId, Route>,
-    ) -> Vec<Message> {
+    pub(super) fn run(&mut self, backlog: &mut Backlog, lanes: &Lanes) -> Vec<Message> {
         let mut unreadable = Vec::new();
 
         // Keyed messages wait for the first answer of their receiver, which tells whether it is a worker.
         let wanted: Vec<&Route> = backlog
             .keyed()
             .demand()
-            .filter_map(|(receiver, _)| lanes.get(&receiver))
+            .filter_map(|(receiver, _)| lanes.active_to(receiver))
             .filter(|route| route.has_ever_answered())
             .collect();
         for route in wanted {
@@ -80,9 +96,9 @@ impl<'a> Placement<'a> {
 
         if backlog.unkeyed().len() > 0 {
             // Offering the messages again is in vain, unless they or the lanes have changed, or a lane has credit.
-            let routes = self.router.routes.load();
+            let routes = self.parts.routes.load();
             let has_chance = backlog.unkeyed().has_changed()
-                || has_credit(backlog, &self.router.breaker.usable(&routes));
+                || has_credit(backlog, &self.parts.breaker.usable(&routes));
             if has_chance {
                 let refused = backlog.offer_unkeyed(|waiting| self.offer_unkeyed(waiting, &routes));
                 unreadable.extend(refused);
@@ -93,15 +109,15 @@ impl<'a> Placement<'a> {
 
     /// Offers a message to the lane of its key, taking turns with the senders in line.
     fn offer_keyed(&mut self, mut waiting: Waiting, route: &Route, is_worker: bool) -> Offered {
-        let router = self.router;
+        let Parts { keys, line, gate, .. } = self.parts;
         let key = waiting.message.meta.key;
         let blocks_key = waiting.blocks_key();
         if blocks_key && let Some(key) = key {
             // The receipt unblocks the key when the job is settled, wherever that happens.
-            router.keys.block(key, waiting.message.meta.ensure_receipt());
+            keys.block(key, waiting.message.meta.ensure_receipt());
         }
 
-        if !router.line.lets_go_ahead(route.ahead(), &router.gate) {
+        if !line.lets_go_ahead(route.ahead(), gate) {
             return Offered::NoCredit(waiting);
         }
         let offered = self.offer(waiting, slice::from_ref(route), CreditRule::OneAhead);
@@ -116,10 +132,10 @@ impl<'a> Placement<'a> {
             }
             if let Some(key) = key {
                 // The key's hash slot must stay in this lane until the message is settled.
-                router.keys.on_placed(key, route);
+                keys.on_placed(key, route);
             }
         }
-        router.line.on_gone_ahead(route.ahead());
+        line.on_gone_ahead(route.ahead());
         offered
     }
 
@@ -127,12 +143,12 @@ impl<'a> Placement<'a> {
     fn offer_unkeyed(&mut self, mut waiting: Waiting, routes: &[Route]) -> Offered {
         // The breaker is asked for each message, because the message before may have been the trial of a paused
         // receiver.
-        let mut usable = self.router.breaker.usable(routes);
+        let mut usable = self.parts.breaker.usable(routes);
 
         if usable.len() == 1 {
             // Without another receiver, the message may return to the one at which it has failed.
             waiting.avoids = None;
-        } else if self.router.choice.is_for_queue()
+        } else if self.parts.choice.is_for_queue()
             && let Some(position) = least_occupied(&usable)
             && position > 0
         {
@@ -178,7 +194,7 @@ impl<'a> Placement<'a> {
                     if !rule.admits_locally(lane) {
                         continue;
                     }
-                    self.router.on_moved(&waiting.message, route);
+                    self.on_moved(&waiting.message, route);
                     match lane.adopt(waiting.message) {
                         Ok(()) => return self.on_placed(),
                         Err(refused) => waiting.message = *refused,
@@ -208,7 +224,7 @@ impl<'a> Placement<'a> {
         // The lane needs no memory for the message, because this node holds it anyway. A queue is different: it reads
         // another job from its disk whenever any lane has memory, so the job must go to such a lane.
         let is_admitted = match rule {
-            CreditRule::Covered if self.router.choice.is_for_queue() => {
+            CreditRule::Covered if self.parts.choice.is_for_queue() => {
                 !matches!(out.admission(), Err(Missing::Credit | Missing::Memory))
             }
             CreditRule::Covered => out.admission() != Err(Missing::Credit),
@@ -218,8 +234,8 @@ impl<'a> Placement<'a> {
             return Adoption::NoCredit;
         }
 
-        self.router.on_moved(message, route);
-        let adopted = out.lane.adopt(message, self.router.max_message);
+        self.on_moved(message, route);
+        let adopted = out.lane.adopt(message, self.parts.max_message);
         if self.is_flushing {
             out.lane.request_flush();
         }
@@ -229,6 +245,15 @@ impl<'a> Placement<'a> {
             Ok(()) => Adoption::Adopted,
             Err(fault) => Adoption::Faulty(fault),
         }
+    }
+
+    /// Records that a message from the backlog goes to this lane. A caller needs its new receiver to cancel a request,
+    /// and the circuit breaker may count the message as a trial.
+    fn on_moved(&self, message: &Message, to: &Route) {
+        if let Some(receipt) = &message.meta.receipt {
+            receipt.on_moved(to.target(self.parts.shared));
+        }
+        self.parts.breaker.begin_trial_if_due(to.receiver(), self.parts.timer);
     }
 
     fn on_placed(&mut self) -> Offered {

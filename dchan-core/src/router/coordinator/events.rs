@@ -1,4 +1,4 @@
-//! The events that lanes report to their router.
+//! What lanes call to report to their router. It passes their messages to the dispatcher, and their credit to the line.
 //!
 //! A lane to another process reports through the trait [`LaneOwner`]. A lane within this process calls the router's
 //! methods directly.
@@ -13,18 +13,19 @@ use std::{
     sync::{Arc, atomic::Ordering},
 };
 
-use super::{LocalLane, Route, Router, dispatch::RemovedLane, fate::Reason};
+use super::Router;
 use crate::{
     ReceiverId,
     inbox::Body,
     lane::{Message, Outcome, ReceiptCell, Returned},
     peers::{LaneOwner, OutLane, OutLaneState, TakeBack},
+    router::{LocalLane, Route, fate::Reason, lanes::RemovedLane},
 };
 
 impl Router {
     /// Handles a lane that may have settled messages or gained credit. The backlog gets the credit first, and then the
     /// senders in line. The caller holds no lock.
-    pub(super) fn on_lane_changed(&self, route: &Route) {
+    pub(in crate::router) fn on_lane_changed(&self, route: &Route) {
         self.forget_failures_if_recovered(route);
         self.dispatch_if_needed();
         if self.admits_demand_or_asks(route) {
@@ -38,6 +39,14 @@ impl Router {
         self.catch_up(route);
 
         self.changes.on_change();
+    }
+
+    /// Forgets the failures of a worker if it has finished a job since the last of them. Called at each change of any
+    /// lane.
+    fn forget_failures_if_recovered(&self, worker: &Route) {
+        if self.breaker.has_failures() && !self.namespace.is_service() {
+            self.breaker.on_success(worker.receiver(), Some(worker.ledger().taken));
+        }
     }
 
     /// Whether messages wait for this lane and it may accept one. If it lacks anything for them, requests that.
@@ -57,7 +66,7 @@ impl Router {
     /// Treats a lane to another process as a lane to a worker, which only the receiver's answer reveals. Called at each
     /// change of such a lane.
     fn on_lane_to_worker(&self, out: &mut OutLaneState) {
-        self.has_workers.store(true, Ordering::Relaxed);
+        self.receivers.on_worker();
         // Jobs may stay for long, so their memory comes from a budget of its own.
         out.hold_as_jobs(&self.peers.shared.job_budget);
 
@@ -71,7 +80,7 @@ impl Router {
 
     /// Takes back a message that a receiver of this process has not finished, or could not decode. `take` removes it
     /// from its lane, or fails with its value if it was given up before.
-    pub(super) fn take_back_local(
+    pub(in crate::router) fn take_back_local(
         &self,
         lane: &LocalLane,
         take: impl FnOnce() -> Result<Vec<Returned>, Body>,
@@ -89,7 +98,11 @@ impl Router {
     }
 
     /// Removes a lane within this process that has ended, and takes back the messages that its receiver has returned.
-    pub(super) fn remove_local(&self, lane: &Arc<LocalLane>, mut returned: Vec<Returned>) {
+    pub(in crate::router) fn remove_local(
+        &self,
+        lane: &Arc<LocalLane>,
+        mut returned: Vec<Returned>,
+    ) {
         self.change(|dispatch| {
             let removed = dispatch.remove_lane(&Route::Local(lane.clone()));
             if removed.is_some() {
@@ -196,7 +209,7 @@ impl LaneOwner for Router {
     }
 
     fn giving_up(&self) {
-        self.has_given_up.store(true, Ordering::Release);
+        self.receivers.on_given_up();
     }
 
     /// Opens another lane if the membership view still has the receiver.
