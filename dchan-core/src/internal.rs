@@ -1,5 +1,7 @@
 //! What the other dchan crates use of this one. It is not part of the public API, and can change in any release.
 
+// The services that one node offers to another.
+pub use crate::node::NodeService;
 // Helpers that need no node.
 pub use crate::{
     backoff::Backoff,

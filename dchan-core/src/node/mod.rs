@@ -74,6 +74,7 @@ pub use activity::{
 pub use call::{OpenClient, OpenServer};
 pub use founders::indirect_founders;
 pub use health::{Health, NotReady};
+pub use node_service::NodeService;
 pub use observe::metrics_of_used_peers;
 pub use open::{OpenReceiver, OpenSender};
 pub use queue::{

@@ -15,43 +15,77 @@ use super::{Inner, Node, guard::NodeGuard};
 use crate::{
     Boot, CallError, Client, Namespace, NodeId, ReceiverId,
     base::Erased,
-    call::{Order, Request, Serving, service, size_limit_of},
+    call::{self, Order, Request, Serving, size_limit_of},
     channel::{OpenError, Sender, Worker},
     inbox::Inbox,
     lane::{DEFAULT_CAPACITY, Volume},
     router::{Choice, Router},
 };
 
-/// The service that raises the fence of a process, and reports its jobs. Service numbers from 16 up are available to
-/// the crates built on this one.
-pub(super) const FENCE: u8 = 2;
-/// Confirms the lanes between two processes with the same subjects. Only one that has opened subjects offers it.
-pub(super) const GREETINGS: u8 = 3;
-
 /// The number of calls that each of these services processes concurrently, besides two for each calling node.
 const SERVICE_CONCURRENCY: u64 = 64;
 
-impl Node {
-    /// Offers the internal service `number` (16 to 255) to other nodes until this node stops. The service does not keep
-    /// the node running. Does nothing if the node already offers it.
-    ///
-    /// From number 32 on, requests and answers may have 4 MiB even if `limits.message` is lower.
-    #[doc(hidden)]
-    pub fn serve_nodes<Req, F, Fut>(&self, number: u8, handler: F) -> Result<(), OpenError>
-    where
-        Req: DeserializeOwned + Send + 'static,
-        F: Fn(Req) -> Fut + Send + Sync + 'static,
-        Fut: Future<Output: Serialize + Send + 'static> + Send + 'static,
-    {
-        self.inner().serve_nodes(number, handler)
+/// The services of all crates, with their numbers on the wire.
+///
+/// Each has its own lane and its own slots, so the requests of one never wait behind those of another. From number 32 on,
+/// requests and answers may have 4 MiB even if `limits.message` is lower.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[repr(u8)]
+pub enum NodeService {
+    /// Raises the fence of a process, and reports its jobs.
+    Fence = 2,
+    /// Confirms the lanes between two processes with the same subjects. Only one that has opened subjects offers it.
+    Greetings = 3,
+    /// Returns the node's report for `dchan top` and the dashboard.
+    Overview = 17,
+
+    /// Takes the heartbeats and votes of the queues' Raft group.
+    GroupControl = 32,
+    /// Takes the group's requests with entries.
+    GroupEntries = 33,
+    /// Takes the group's snapshots.
+    GroupSnapshots = 34,
+    /// Takes the requests by which the group is founded, and invites or dismisses members.
+    GroupStatus = 35,
+
+    /// The leader of the queues takes bundles of commands, and the last outcomes of workers.
+    QueueCommands = 40,
+    /// The leader takes the parts of large jobs, backups and scans.
+    QueueParts = 41,
+    /// The leader takes queries, and requests for the leases of singletons.
+    QueueQueries = 42,
+    /// Each node with a data directory tells what it knows of the group, without asking the leader.
+    QueueStatus = 47,
+    /// Each such node tells the time on its wall clock, in milliseconds since 1970.
+    WallClock = 48,
+    /// The leader holds the requests of nodes whose producers wait for room.
+    QueueRoom = 49,
+    /// Returns a founder's history of the queues.
+    QueueHistory = 64,
+}
+
+impl NodeService {
+    /// Returns the id of this service's receiver in a process. The highest counter is reserved for the receiver of replies.
+    pub(super) fn receiver_in(self, process: Boot) -> ReceiverId {
+        ReceiverId { boot: process, counter: u64::MAX - 1 - self as u64 }
     }
 
-    /// Like [`serve_nodes`](Self::serve_nodes), but a graceful shutdown closes the service only after the workers have
-    /// finished and the [final calls](crate::internal::FinalCalls) are over. It does not wait for the handlers.
+    /// Returns the channel of this service in a process.
+    fn channel_in(self, process: Boot) -> Result<Namespace, OpenError> {
+        Ok(call::service(&format!("{}{}/{process}", Namespace::INTERNAL, self as u8))?)
+    }
+}
+
+impl Node {
+    /// Offers an internal service to other nodes until this node stops. The service does not keep the node running.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the node offers the service already, because one of the two handlers would never be called.
     #[doc(hidden)]
-    pub fn serve_nodes_to_the_end<Req, F, Fut>(
+    pub fn serve_nodes<Req, F, Fut>(
         &self,
-        number: u8,
+        service: NodeService,
         handler: F,
     ) -> Result<(), OpenError>
     where
@@ -59,7 +93,23 @@ impl Node {
         F: Fn(Req) -> Fut + Send + Sync + 'static,
         Fut: Future<Output: Serialize + Send + 'static> + Send + 'static,
     {
-        self.inner().serve_nodes_to_the_end(number, handler)
+        self.inner().serve_nodes(service, handler)
+    }
+
+    /// Like [`serve_nodes`](Self::serve_nodes), but a graceful shutdown closes the service only after the workers have
+    /// finished and the [final calls](crate::internal::FinalCalls) are over. It does not wait for the handlers.
+    #[doc(hidden)]
+    pub fn serve_nodes_to_the_end<Req, F, Fut>(
+        &self,
+        service: NodeService,
+        handler: F,
+    ) -> Result<(), OpenError>
+    where
+        Req: DeserializeOwned + Send + 'static,
+        F: Fn(Req) -> Fut + Send + Sync + 'static,
+        Fut: Future<Output: Serialize + Send + 'static> + Send + 'static,
+    {
+        self.inner().serve_nodes_to_the_end(service, handler)
     }
 
     /// Calls an internal service that the node `to` [offers](Self::serve_nodes). `to` can be this node.
@@ -72,7 +122,7 @@ impl Node {
     pub async fn ask_node<Req, Resp>(
         &self,
         to: NodeId,
-        number: u8,
+        service: NodeService,
         request: Req,
         within: Duration,
     ) -> Result<Resp, CallError>
@@ -80,7 +130,7 @@ impl Node {
         Req: Serialize + Send + 'static,
         Resp: DeserializeOwned + Send + 'static,
     {
-        self.inner().ask_node(to, number, request, within).await
+        self.inner().ask_node(to, service, request, within).await
     }
 
     /// Like [`ask_node`](Self::ask_node), for requests whose duration depends on their size.
@@ -91,7 +141,7 @@ impl Node {
     pub async fn ask_live_node<Req, Resp>(
         &self,
         to: NodeId,
-        number: u8,
+        service: NodeService,
         request: Req,
         silence: Duration,
         within: Duration,
@@ -101,7 +151,7 @@ impl Node {
         Resp: DeserializeOwned + Send + 'static,
     {
         let inner = self.inner();
-        let (process, client) = inner.client_of::<Req, Resp>(to, number)?;
+        let (process, client) = inner.client_of::<Req, Resp>(to, service)?;
 
         // The request is sent only once the service has answered this node.
         tokio::select! {
@@ -131,7 +181,7 @@ impl Inner {
     /// See [`Node::serve_nodes`].
     pub(super) fn serve_nodes<Req, F, Fut>(
         self: &Arc<Self>,
-        number: u8,
+        service: NodeService,
         handler: F,
     ) -> Result<(), OpenError>
     where
@@ -139,8 +189,8 @@ impl Inner {
         F: Fn(Req) -> Fut + Send + Sync + 'static,
         Fut: Future<Output: Serialize + Send + 'static> + Send + 'static,
     {
-        let name = channel_of(number, self.shared.me.boot)?;
-        let id = receiver_of(number, self.shared.me.boot);
+        let name = service.channel_in(self.shared.me.boot)?;
+        let id = service.receiver_in(self.shared.me.boot);
         let max_message = size_limit_of(id).bytes(self.shared.config.limits.message);
 
         // The receiver has a fixed id and is not in the view, so it needs neither `add_inbox` nor `register`.
@@ -148,9 +198,7 @@ impl Inner {
         if self.is_closing() {
             return Err(OpenError::NodeStopped);
         }
-        if inboxes.contains_key(&id) {
-            return Ok(());
-        }
+        assert!(!inboxes.contains_key(&id), "the node service {service:?} is offered twice");
         let inbox = Inbox::new(id, name, DEFAULT_CAPACITY, max_message, false, Arc::default());
         inbox.with(|core| {
             core.set_worker(Volume::new(SERVICE_CONCURRENCY, DEFAULT_CAPACITY.bytes));
@@ -175,7 +223,7 @@ impl Inner {
     /// See [`Node::serve_nodes_to_the_end`].
     pub(super) fn serve_nodes_to_the_end<Req, F, Fut>(
         self: &Arc<Self>,
-        number: u8,
+        service: NodeService,
         handler: F,
     ) -> Result<(), OpenError>
     where
@@ -184,15 +232,15 @@ impl Inner {
         Fut: Future<Output: Serialize + Send + 'static> + Send + 'static,
     {
         // Marked before it is opened, so that a shutdown never finds the service without its mark.
-        self.lasting_services.lock().insert(receiver_of(number, self.shared.me.boot));
-        self.serve_nodes(number, handler)
+        self.lasting_services.lock().insert(service.receiver_in(self.shared.me.boot));
+        self.serve_nodes(service, handler)
     }
 
     /// See [`Node::ask_node`].
     pub(super) async fn ask_node<Req, Resp>(
         self: &Arc<Self>,
         to: NodeId,
-        number: u8,
+        service: NodeService,
         request: Req,
         within: Duration,
     ) -> Result<Resp, CallError>
@@ -200,7 +248,7 @@ impl Inner {
         Req: Serialize + Send + 'static,
         Resp: DeserializeOwned + Send + 'static,
     {
-        let (process, client) = self.client_of(to, number)?;
+        let (process, client) = self.client_of(to, service)?;
         match self.call_node(to, process, &client, request, within).await {
             Err(CallError::NoServer { .. }) => {
                 Err(self.why_channel_ended(to, process, &client, within))
@@ -249,7 +297,7 @@ impl Inner {
     fn client_of<Req, Resp>(
         self: &Arc<Self>,
         node: NodeId,
-        number: u8,
+        service: NodeService,
     ) -> Result<(Boot, Client<Req, Resp>), CallError>
     where
         Req: Serialize + Send + 'static,
@@ -260,7 +308,7 @@ impl Inner {
             return Err(no_server(node));
         };
 
-        let client = self.node_client(node, process, number)?;
+        let client = self.node_client(node, process, service)?;
         Ok((process, client))
     }
 
@@ -302,14 +350,14 @@ impl Inner {
         self: &Arc<Self>,
         node: NodeId,
         process: Boot,
-        number: u8,
+        service: NodeService,
     ) -> Result<Client<Req, Resp>, CallError>
     where
         Req: Serialize + Send + 'static,
         Resp: DeserializeOwned + Send + 'static,
     {
         let stopped = |_| CallError::NodeStopped { may_have_run: false };
-        let id = receiver_of(number, process);
+        let id = service.receiver_in(process);
         let mut clients = self.node_clients.lock();
         if let Some(NodeClient { router, client }) = clients.get(&id)
             && !router.is_closed()
@@ -327,7 +375,7 @@ impl Inner {
             self.forget_router(&client.router);
         }
 
-        let name = channel_of(number, process).map_err(stopped)?;
+        let name = service.channel_in(process).map_err(stopped)?;
         let limit = size_limit_of(id);
         let router = self.acquire_router_with(name, Choice::for_service(limit)).map_err(stopped)?;
         self.calls.listen_for(limit);
@@ -360,14 +408,4 @@ fn no_server(node: NodeId) -> CallError {
 /// Returns the error for a node that was unreachable, and has not received the request.
 fn out_of_reach(node: NodeId, within: Duration) -> CallError {
     CallError::Busy { name: format!("node {node}"), within }
-}
-
-/// Returns the channel of a service of the given process.
-fn channel_of(number: u8, process: Boot) -> Result<Namespace, OpenError> {
-    Ok(service(&format!("{}{number}/{process}", Namespace::INTERNAL))?)
-}
-
-/// Returns the receiver id of a service. The highest counter is reserved for the receiver of replies.
-pub(super) fn receiver_of(number: u8, process: Boot) -> ReceiverId {
-    ReceiverId { boot: process, counter: u64::MAX - 1 - u64::from(number) }
 }

@@ -7,6 +7,7 @@ mod watch;
 use std::{any::TypeId, fmt, future::IntoFuture, marker::PhantomData, sync::Arc};
 
 use futures::future::join_all;
+use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use tokio_util::sync::CancellationToken;
 
@@ -57,6 +58,8 @@ pub(super) struct OpenNames {
     /// By name and message type. Those that only publish have no type.
     names: Registry<(Namespace, Option<TypeId>), OpenName>,
     publishers: Publishers,
+    /// Whether this process replies to greetings, which it does from its first name on.
+    serves_greetings: Mutex<bool>,
 }
 
 impl OpenNames {

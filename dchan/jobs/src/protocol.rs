@@ -2,13 +2,14 @@
 //!
 //! A *bundle* is the commands that a client's session sends together. The *weight* of a request or a command is an upper
 //! bound for the bytes that it adds to an entry of the log.
-//!
-//! A *service* is the number under which a node takes one kind of calls. Each admits only so many calls at a time.
 
 use std::time::Duration;
 
 use bytes::Bytes;
-use dchan_core::{JobCounts, JobId, Namespace, NodeId, internal::FencedOutcome};
+use dchan_core::{
+    JobCounts, JobId, Namespace, NodeId,
+    internal::{FencedOutcome, NodeService},
+};
 use dchan_raft::internal::Replica;
 use serde::{Deserialize, Serialize};
 
@@ -32,20 +33,14 @@ use crate::{
     },
 };
 
-/// The service for bundles of commands, and for the last outcomes of workers.
-const COMMANDS: u8 = 40;
-/// The service for the parts of large jobs, for backups and for scans, which must not hold up commands.
-const PARTS: u8 = 41;
-/// The service for queries, and for the leases of singletons.
-const QUERIES: u8 = 42;
-/// The service at which each node with a data directory tells what it knows of the Raft group, without asking the leader.
-pub(crate) const STATUS: u8 = 47;
-/// The service at which each such node tells the time on its wall clock, in milliseconds since 1970.
-pub(crate) const WALL_CLOCK: u8 = 48;
-/// The service at which the leader holds the requests for room, which must not hold up others.
-const ROOM: u8 = 49;
-/// The services at which the leader takes a [`Request`].
-pub(crate) const SERVICES: [u8; 4] = [COMMANDS, PARTS, QUERIES, ROOM];
+/// The services at which the leader takes a [`Request`]. Each admits only so many calls at a time, so large and waiting
+/// requests do not hold up commands.
+pub(crate) const SERVICES: [NodeService; 4] = [
+    NodeService::QueueCommands,
+    NodeService::QueueParts,
+    NodeService::QueueQueries,
+    NodeService::QueueRoom,
+];
 
 /// The maximum number of commands in a bundle.
 pub(crate) const MAX_BUNDLE_COMMANDS: usize = 1024;
@@ -481,15 +476,17 @@ impl Request {
     }
 
     /// Returns the service to which the request is sent.
-    pub(crate) fn service(&self) -> u8 {
+    pub(crate) fn service(&self) -> NodeService {
         match self {
             Self::Bundle(..)
             | Self::BundleAhead(..)
             | Self::Outcomes(_)
-            | Self::RestoreToken(_) => COMMANDS,
-            Self::Part { .. } | Self::Backup(_) | Self::Query(Query::Select(_)) => PARTS,
-            Self::Query(_) | Self::Lease(_) => QUERIES,
-            Self::Room(_) => ROOM,
+            | Self::RestoreToken(_) => NodeService::QueueCommands,
+            Self::Part { .. } | Self::Backup(_) | Self::Query(Query::Select(_)) => {
+                NodeService::QueueParts
+            }
+            Self::Query(_) | Self::Lease(_) => NodeService::QueueQueries,
+            Self::Room(_) => NodeService::QueueRoom,
         }
     }
 

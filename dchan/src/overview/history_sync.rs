@@ -4,7 +4,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use dchan_core::{Node, NodeEntry, NodeId, View};
+use dchan_core::{Node, NodeEntry, NodeId, View, internal::NodeService};
 use dchan_raft::internal::MEMBER_TAG;
 use futures::future::join_all;
 use parking_lot::Mutex;
@@ -17,8 +17,6 @@ use super::{
     recorder::Recorder,
 };
 
-/// The number of the service.
-const HISTORY: u8 = 64;
 /// How often a founder asks. After a failover, the history lacks the jobs of about this time.
 const SYNC_INTERVAL: Duration = Duration::from_secs(10);
 const ANSWER_TIMEOUT: Duration = MAX_LAG.saturating_sub(SYNC_INTERVAL);
@@ -33,11 +31,15 @@ struct Question {
 pub(super) async fn run(node: &Node, recorder: &Arc<Mutex<Recorder>>) {
     let has_copy = |view: &Arc<View>| view.nodes.get(&node.id()).is_some_and(is_member);
     let mut views = node.view();
+    let mut is_offered = false;
     loop {
         let Ok(view) = views.wait_for(has_copy).await.map(|view| view.clone()) else {
             return;
         };
-        offer(node, recorder);
+        if !is_offered {
+            offer(node, recorder);
+            is_offered = true;
+        }
 
         let mut fetches = Vec::new();
         for (id, entry) in &view.nodes {
@@ -55,11 +57,11 @@ fn is_member(entry: &NodeEntry) -> bool {
     entry.tags.contains_key(MEMBER_TAG)
 }
 
-/// Starts the service, unless it runs already.
+/// Starts the service, which runs until the node stops.
 fn offer(node: &Node, recorder: &Arc<Mutex<Recorder>>) {
     let me = node.that_lets_stop();
     let recorder = recorder.clone();
-    let offered = node.serve_nodes(HISTORY, move |Question { written_for }| {
+    let offered = node.serve_nodes(NodeService::QueueHistory, move |Question { written_for }| {
         let mut recorder = recorder.lock();
         recorder.record_history(Instant::now(), &me.metrics());
         std::future::ready(recorder.history.log_if_longer(written_for))
@@ -72,7 +74,10 @@ fn offer(node: &Node, recorder: &Arc<Mutex<Recorder>>) {
 
 async fn fetch(node: &Node, from: NodeId, recorder: &Mutex<Recorder>) {
     let question = Question { written_for: recorder.lock().history.written_for() };
-    match node.ask_node::<_, Option<Log>>(from, HISTORY, question, ANSWER_TIMEOUT).await {
+    match node
+        .ask_node::<_, Option<Log>>(from, NodeService::QueueHistory, question, ANSWER_TIMEOUT)
+        .await
+    {
         Ok(Some(log)) => recorder.lock().history.adopt(Instant::now(), log),
         Ok(None) => {}
         // The founder has just started, or is down, which is reported as a problem of its own.

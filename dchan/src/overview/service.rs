@@ -4,7 +4,10 @@ use std::{sync::Arc, time::Duration};
 
 use dchan_core::{
     CallError, Node, NodeId, OpenError,
-    internal::{detours, environment, metrics_of_used_peers, outages, refused_copies, slow_relays},
+    internal::{
+        NodeService, detours, environment, metrics_of_used_peers, outages, refused_copies,
+        slow_relays,
+    },
 };
 use dchan_report::internal::{CommandReport, CopyReport, Report, SeenQueue, StallReport};
 use futures::future::join;
@@ -17,9 +20,6 @@ use super::{
     other_channels::bound_report,
     recorder::{Recorder, Seen},
 };
-
-/// The number of the service.
-const OVERVIEW: u8 = 17;
 
 /// How often a node samples its counters, so that rates are available as soon as a viewer connects.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(10);
@@ -65,7 +65,7 @@ pub(crate) fn offer(node: &Node, queues: ReportedQueues) -> Result<(), OpenError
     tokio::spawn(environment::task(reporter.clone().observe()));
 
     let reporter = Arc::downgrade(&reporter);
-    node.serve_nodes(OVERVIEW, move |(): ()| {
+    node.serve_nodes(NodeService::Overview, move |(): ()| {
         let reporter = reporter.upgrade();
         async move {
             match reporter {
@@ -78,7 +78,7 @@ pub(crate) fn offer(node: &Node, queues: ReportedQueues) -> Result<(), OpenError
 
 /// Asks the node `at` for its report.
 pub(super) async fn ask(node: &Node, at: NodeId, within: Duration) -> Result<Report, CallError> {
-    node.ask_node(at, OVERVIEW, (), within).await
+    node.ask_node(at, NodeService::Overview, (), within).await
 }
 
 impl Reporter {

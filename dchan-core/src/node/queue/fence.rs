@@ -10,7 +10,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     future::ready,
-    sync::Arc,
+    sync::{Arc, Once},
     time::Duration,
 };
 
@@ -22,10 +22,7 @@ use crate::{
     base::retry::Failure,
     inbox::{Ended, Inbox},
     lane::JobOutcome,
-    node::{
-        Inner,
-        node_service::{FENCE, receiver_of},
-    },
+    node::{Inner, NodeService},
     peers::Shared,
     wire::NackReason,
 };
@@ -199,7 +196,13 @@ impl QueueHost<'_> {
                 request.answer(&self.0.inner().shared)
             } else {
                 self.0
-                    .ask_live_node(node, FENCE, request, ANSWER_TIMEOUT, ANSWER_TIMEOUT)
+                    .ask_live_node(
+                        node,
+                        NodeService::Fence,
+                        request,
+                        ANSWER_TIMEOUT,
+                        ANSWER_TIMEOUT,
+                    )
                     .await?
             };
 
@@ -220,21 +223,28 @@ impl Inner {
     /// fence, as it may open a worker later, but an idle one should not pay for the tasks of a service.
     pub(in crate::node) fn serve_fence_on_demand(self: &Arc<Self>) {
         let inner = Arc::downgrade(self);
-        self.shared.start_on_demand(receiver_of(FENCE, self.shared.me.boot), move || {
-            let Some(inner) = inner.upgrade() else {
-                return;
-            };
-
-            // This fails only if the node has stopped. The caller then learns that there is no such service.
-            let shared = Arc::downgrade(&inner.shared);
-            let _stopped = inner.serve_nodes_to_the_end(FENCE, move |request: RaiseFence| {
-                let here = match shared.upgrade() {
-                    Some(shared) => request.answer(&shared),
-                    None => FencedJobsHere::default(),
-                };
-                ready(here)
-            });
+        let receiver = NodeService::Fence.receiver_in(self.shared.me.boot);
+        // The first calls of several nodes can arrive at the same time.
+        let offered = Once::new();
+        self.shared.start_on_demand(receiver, move || {
+            if let Some(inner) = inner.upgrade() {
+                offered.call_once(|| inner.serve_fence());
+            }
         });
+    }
+
+    fn serve_fence(self: &Arc<Self>) {
+        let shared = Arc::downgrade(&self.shared);
+        let handler = move |request: RaiseFence| {
+            let here = match shared.upgrade() {
+                Some(shared) => request.answer(&shared),
+                None => FencedJobsHere::default(),
+            };
+            ready(here)
+        };
+
+        // This fails only if the node has stopped. The caller then learns that there is no such service.
+        let _stopped = self.serve_nodes_to_the_end(NodeService::Fence, handler);
     }
 }
 

@@ -23,7 +23,7 @@ use crate::{
     Incarnation, Namespace, NodeId, OpenError, ReceiverId, Version, View,
     backoff::Backoff,
     base::environment::in_order,
-    node::{Inner, node_service::GREETINGS},
+    node::{Inner, NodeService},
     router::Router,
     subjects::Table,
 };
@@ -228,7 +228,10 @@ impl Publisher {
                 None => self.wait_for_lanes(to).await,
             };
             let greeting = Greeting { from: self.listing, to, version, lanes };
-            let reply = self.inner.ask_node(node, GREETINGS, greeting, 2 * GREETING_TIMEOUT).await;
+            let reply = self
+                .inner
+                .ask_node(node, NodeService::Greetings, greeting, 2 * GREETING_TIMEOUT)
+                .await;
             if let Ok(Some(reply)) = reply {
                 return reply;
             }
@@ -284,14 +287,21 @@ impl Drop for Publisher {
 }
 
 impl Inner {
-    /// Offers the service that replies to greetings. A process can publish until its channels close, so it replies for
-    /// as long.
+    /// Offers the service that replies to greetings, unless it runs already. A process can publish until its channels
+    /// close, so it replies for as long.
     pub(super) fn serve_greetings(self: &Arc<Self>) -> Result<(), OpenError> {
+        let mut serves_greetings = self.subjects.serves_greetings.lock();
+        if *serves_greetings {
+            return Ok(());
+        }
+
         let inner = Arc::downgrade(self);
-        self.serve_nodes_to_the_end(GREETINGS, move |greeting: Greeting| {
+        self.serve_nodes_to_the_end(NodeService::Greetings, move |greeting: Greeting| {
             let inner = inner.upgrade();
             async move { timeout(GREETING_TIMEOUT, inner?.reply_to(greeting)).await.ok()? }
-        })
+        })?;
+        *serves_greetings = true;
+        Ok(())
     }
 
     async fn reply_to(&self, greeting: Greeting) -> Option<LanesAnswered> {

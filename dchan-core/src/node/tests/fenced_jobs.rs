@@ -17,7 +17,8 @@ use crate::{
     JobId, Namespace, Node, Worker,
     base::retry::Failure,
     internal::{
-        EncodedJob, FencedOutcome, FinalCalls, JobOutcome, JobState, QueueHost, QueueSender,
+        EncodedJob, FencedOutcome, FinalCalls, JobOutcome, JobState, NodeService, QueueHost,
+        QueueSender,
     },
 };
 
@@ -225,11 +226,15 @@ async fn a_shutdown_waits_for_no_request_to_a_service_of_a_node() {
     let Cluster { a: asking, b: serving, .. } = Cluster::start().await;
     // The handler never returns if the request is `true`.
     let handler = |hangs: bool| if hangs { pending().boxed() } else { ready(()).boxed() };
-    serving.serve_nodes_to_the_end(16, handler).unwrap();
+    serving.serve_nodes_to_the_end(NodeService::Overview, handler).unwrap();
     let (caller, to) = (asking.clone(), serving.id());
-    asking.ask_node::<_, ()>(to, 16, false, SECOND).await.unwrap();
-    let call =
-        tokio::spawn(async move { caller.ask_node::<_, ()>(to, 16, true, 600 * SECOND).await });
+    asking
+        .ask_node::<_, ()>(to, NodeService::Overview, false, SECOND)
+        .await
+        .unwrap();
+    let call = tokio::spawn(async move {
+        caller.ask_node::<_, ()>(to, NodeService::Overview, true, 600 * SECOND).await
+    });
     sleep(SECOND).await;
     let before = Instant::now();
     asking.shutdown().await.unwrap();
@@ -241,11 +246,24 @@ async fn a_shutdown_waits_for_no_request_to_a_service_of_a_node() {
 async fn the_services_from_32_on_are_not_bound_by_a_low_message_limit() {
     let Cluster { a, b, .. } = Cluster::start_with([|config| config.limits.message = 100; 3]).await;
     let text = "x".repeat((4 << 20) - 100);
-    for (number, fits) in [(31, false), (32, true), (255, true)] {
-        b.serve_nodes(number, ready::<String>).unwrap();
+    let services = [
+        (NodeService::Overview, false),
+        (NodeService::GroupControl, true),
+        (NodeService::QueueHistory, true),
+    ];
+    for (service, fits) in services {
+        b.serve_nodes(service, ready::<String>).unwrap();
         for asking in [&a, &b] {
-            let answer = asking.ask_node::<_, String>(b.id(), number, text.clone(), 60 * SECOND);
-            assert_eq!(answer.await.is_ok_and(|answer| answer == text), fits, "service {number}");
+            let answer = asking.ask_node::<_, String>(b.id(), service, text.clone(), 60 * SECOND);
+            assert_eq!(answer.await.is_ok_and(|answer| answer == text), fits, "{service:?}");
         }
     }
+}
+
+#[tokio::test(start_paused = true)]
+#[should_panic = "the node service Overview is offered twice"]
+async fn a_second_handler_for_a_service_is_not_ignored() {
+    let cluster = Cluster::start().await;
+    cluster.a.serve_nodes(NodeService::Overview, ready::<u8>).unwrap();
+    cluster.a.serve_nodes_to_the_end(NodeService::Overview, ready::<u8>).unwrap();
 }

@@ -18,7 +18,10 @@ use tokio::{
 };
 
 use super::node;
-use crate::{Client, Faults, MemoryNetwork, Node, Receiver, Sender, Server, StaticMembership};
+use crate::{
+    Client, Faults, MemoryNetwork, Node, Receiver, Sender, Server, StaticMembership,
+    internal::NodeService,
+};
 
 const ROUND_TRIP: Duration = Duration::from_millis(20);
 const SECOND: Duration = Duration::from_secs(1);
@@ -437,7 +440,7 @@ async fn a_caller_whose_requests_take_seconds_to_arrive_keeps_no_slot_from_other
 
 #[tokio::test(start_paused = true)]
 async fn a_node_service_runs_a_request_of_each_node_within_a_bound_in_bytes() {
-    const SERVICE: u8 = 40;
+    const SERVICE: NodeService = NodeService::QueueCommands;
     for (request_bytes, expected) in [(10, 100), (1 << 20, 32)] {
         let crowd = Crowd::start(100).await;
         let handlers = Arc::new(Handlers::default());

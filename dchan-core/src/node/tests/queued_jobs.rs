@@ -14,10 +14,12 @@ use super::{
 use crate::{
     CallError, Headers, JobId, Node,
     base::retry::Failure,
-    internal::{EncodedJob, JobOutcome, JobState, QueueHost},
+    internal::{EncodedJob, JobOutcome, JobState, NodeService, QueueHost},
 };
 
 const SECOND: Duration = Duration::from_secs(1);
+/// A service that this crate does not offer by itself.
+const SERVICE: NodeService = NodeService::Overview;
 
 /// Asks `at` for jobs with this stamp, as a later leader does. The fence stays as it is.
 async fn find(
@@ -286,21 +288,21 @@ async fn a_shutdown_does_not_take_back_a_running_job_that_another_worker_could_n
 async fn a_service_of_a_node_is_found_by_those_that_have_asked_too_early() {
     let Cluster { a: asking, b: serving, .. } = Cluster::start().await;
     let ask = async || {
-        let answer = asking.ask_node::<u32, u32>(serving.id(), 16, 1, SECOND);
+        let answer = asking.ask_node::<u32, u32>(serving.id(), SERVICE, 1, SECOND);
         soon("an answer", answer).await
     };
     for _ in 0..3 {
         assert!(matches!(ask().await, Err(CallError::NoServer { .. })));
     }
-    serving.serve_nodes(16, async |number: u32| number + 1).unwrap();
+    serving.serve_nodes(SERVICE, async |number: u32| number + 1).unwrap();
     assert_eq!(ask().await.unwrap(), 2);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_lane_that_the_other_node_has_given_up_does_not_prove_that_it_lacks_a_service() {
     let Cluster { network, a: asking, b: serving, .. } = Cluster::start().await;
-    serving.serve_nodes(16, async |number: u32| number + 1).unwrap();
-    let ask = || asking.ask_node::<u32, u32>(serving.id(), 16, 1, 20 * SECOND);
+    serving.serve_nodes(SERVICE, async |number: u32| number + 1).unwrap();
+    let ask = || asking.ask_node::<u32, u32>(serving.id(), SERVICE, 1, 20 * SECOND);
     assert_eq!(ask().await.unwrap(), 2);
     network.partition(asking.addr(), serving.addr());
     network.cut(asking.addr(), serving.addr());
@@ -317,13 +319,13 @@ async fn a_caller_that_falls_silent_holds_up_no_other_caller_of_a_service() {
     // How many slots the first caller holds depends on how many it has used.
     for earlier_calls in 1..=40 {
         let Cluster { network, a: silent, b: serving, c: asking, .. } = Cluster::start().await;
-        serving.serve_nodes(16, async |number: u32| number + 1).unwrap();
+        serving.serve_nodes(SERVICE, async |number: u32| number + 1).unwrap();
         for _ in 0..earlier_calls {
-            silent.ask_node::<u32, u32>(serving.id(), 16, 1, SECOND).await.unwrap();
+            silent.ask_node::<u32, u32>(serving.id(), SERVICE, 1, SECOND).await.unwrap();
         }
         network.partition(silent.addr(), serving.addr());
 
-        let answer = asking.ask_node::<u32, u32>(serving.id(), 16, 1, SECOND).await;
+        let answer = asking.ask_node::<u32, u32>(serving.id(), SERVICE, 1, SECOND).await;
         assert!(matches!(answer, Ok(2)), "after {earlier_calls} calls: {answer:?}");
     }
 }

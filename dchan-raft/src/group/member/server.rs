@@ -47,7 +47,7 @@ pub(crate) fn serve(engine: &Arc<Engine>) {
         let weak_engine = Arc::downgrade(engine);
         let handler = move |bytes: Bytes| Box::pin(answer_bytes(weak_engine.clone(), bytes));
         if let Err(error) = engine.node.serve_nodes_to_the_end(service, handler) {
-            debug!(%error, service, "a service is not offered");
+            debug!(%error, ?service, "a service is not offered");
         }
     }
 }

@@ -4,6 +4,7 @@
 //! those of its first configuration.
 
 use bytes::Bytes;
+use dchan_core::internal::NodeService;
 use openraft::raft::{
     AppendEntriesRequest, TransferLeaderRequest, TransferLeaderResponse, VoteResponse,
 };
@@ -22,15 +23,13 @@ use crate::{
     },
 };
 
-/// The node service for heartbeats and votes. Each service has its own lane, so these never wait behind payloads.
-const CONTROL: u8 = 32;
-/// The node service for requests with entries.
-const ENTRIES: u8 = 33;
-/// The node service for the transfer of snapshots.
-const SNAPSHOTS: u8 = 34;
-/// The node service for the requests that are answered with a [`Report`].
-const STATUS: u8 = 35;
-pub(crate) const SERVICES: [u8; 4] = [CONTROL, ENTRIES, SNAPSHOTS, STATUS];
+/// The services that take a [`Request`]. Each has its own lane, so heartbeats and votes never wait behind payloads.
+pub(crate) const SERVICES: [NodeService; 4] = [
+    NodeService::GroupControl,
+    NodeService::GroupEntries,
+    NodeService::GroupSnapshots,
+    NodeService::GroupStatus,
+];
 
 /// The limit of a message, in bytes. These services take that much whatever the node's limit is.
 const MAX_MESSAGE: usize = 4 << 20;
@@ -196,14 +195,18 @@ impl Request {
     }
 
     /// Returns the node service that carries this request.
-    pub(crate) fn service(&self) -> u8 {
+    pub(crate) fn service(&self) -> NodeService {
         match self {
             Self::Member { rpc, .. } => match rpc {
-                Rpc::Append(append) if !append.request.entries.is_empty() => ENTRIES,
-                Rpc::Offer { .. } | Rpc::Part { .. } | Rpc::Install { .. } => SNAPSHOTS,
-                _ => CONTROL,
+                Rpc::Append(append) if !append.request.entries.is_empty() => {
+                    NodeService::GroupEntries
+                }
+                Rpc::Offer { .. } | Rpc::Part { .. } | Rpc::Install { .. } => {
+                    NodeService::GroupSnapshots
+                }
+                _ => NodeService::GroupControl,
             },
-            _ => STATUS,
+            _ => NodeService::GroupStatus,
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Messages that no member would send are refused, and the member goes on.
 
 use bytes::Bytes;
-use dchan_core::NodeId;
+use dchan_core::{NodeId, internal::NodeService};
 use openraft::{EntryPayload, raft::AppendEntriesRequest};
 
 use super::cluster::{Cluster, WAIT, secs};
@@ -84,7 +84,8 @@ async fn impossible_requests_are_refused() {
         );
     }
     for garbage in [&[][..], &[1], &[2, 0, 0], &[1, 1, 0], &[1, 0, 0, 0], &[1, 0, 4, 0xff, 0xff]] {
-        let asked = node.ask_node::<_, Bytes>(to, 35, Bytes::copy_from_slice(garbage), secs(2));
+        let garbage = Bytes::copy_from_slice(garbage);
+        let asked = node.ask_node::<_, Bytes>(to, NodeService::GroupStatus, garbage, secs(2));
         let answer = process.clone().run(asked).await.unwrap();
         assert!(matches!(messages::decode(&answer), Some(Response::Refused(_))));
     }

@@ -5,7 +5,10 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
-use dchan_core::{CallError, JobId, MembershipError, Namespace, NodeId, internal::Erased};
+use dchan_core::{
+    CallError, JobId, MembershipError, Namespace, NodeId,
+    internal::{Erased, NodeService},
+};
 use dchan_raft::internal::{ReplicaState, Status};
 use futures::future::join_all;
 
@@ -19,7 +22,7 @@ use crate::{
         truncated,
     },
     options::retry::Retries,
-    protocol::{Answer, Copies, MAX_REASON_LEN, Query, STATUS},
+    protocol::{Answer, Copies, MAX_REASON_LEN, Query},
     push::Push,
     view::tags::has_members,
 };
@@ -52,9 +55,10 @@ impl Client {
         // A membership without votes has no founders.
         let founders = self.node.founders().await.unwrap_or_default();
         let (listed, down): (Vec<_>, Vec<_>) = founders.iter().partition(|founder| founder.listed);
-        let asked = listed
-            .iter()
-            .map(|founder| self.node.ask_live_node(founder.id, STATUS, (), within, within));
+        let asked = listed.iter().map(|founder| {
+            self.node
+                .ask_live_node(founder.id, NodeService::QueueStatus, (), within, within)
+        });
 
         // For each founder that cannot tell, the reason why.
         let mut unknown: Vec<_> =
@@ -118,7 +122,9 @@ impl Client {
 
     /// Asks a node what it knows of the group. Only nodes that can keep a replica have this service.
     pub(crate) fn status_of(&self, at: NodeId) -> Erased<'_, Result<Status, CallError>> {
-        Erased::new(async move { self.node.ask_node(at, STATUS, (), STATUS_TIMEOUT).await })
+        Erased::new(async move {
+            self.node.ask_node(at, NodeService::QueueStatus, (), STATUS_TIMEOUT).await
+        })
     }
 
     /// Returns why a node could not keep a replica of the queues as they are now.

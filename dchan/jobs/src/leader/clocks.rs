@@ -8,7 +8,7 @@
 
 use std::time::Duration;
 
-use dchan_core::{CallError, NodeId};
+use dchan_core::{CallError, NodeId, internal::NodeService};
 use futures::{StreamExt, stream::FuturesUnordered};
 use tokio::time::sleep;
 use tracing::warn;
@@ -17,7 +17,6 @@ use super::Leader;
 use crate::{
     entry::Millis,
     options::timing::Rule,
-    protocol::WALL_CLOCK,
     state::{State, raft_time},
 };
 
@@ -98,7 +97,7 @@ async fn compare(leader: &Leader) -> Comparison {
 }
 
 async fn ask_offset(leader: &Leader, founder: NodeId) -> Result<i64, CallError> {
-    let wall: Millis = leader.node.ask_node(founder, WALL_CLOCK, (), PERIOD).await?;
+    let wall: Millis = leader.node.ask_node(founder, NodeService::WallClock, (), PERIOD).await?;
     Ok(offset_of(leader, wall))
 }
 

@@ -14,7 +14,7 @@ use std::{
 
 use dchan_core::{
     Node, OpenError,
-    internal::{QueueHost, environment},
+    internal::{NodeService, QueueHost, environment},
 };
 use dchan_raft::internal::{FoundError, Group, GroupConfig, Replica, ReplicaState, Status};
 use tokio::{sync::watch, time::timeout};
@@ -22,7 +22,7 @@ use tokio::{sync::watch, time::timeout};
 use crate::{
     base::wall_clock::WallClock,
     leader::Leader,
-    protocol::{Answer, Request, SERVICES, STATUS, WALL_CLOCK},
+    protocol::{Answer, Request, SERVICES},
     state::State,
     view::budget::{self, Budget, JOB_WITHIN_BASE, retained},
 };
@@ -87,8 +87,12 @@ impl Member {
         }
 
         let status = member.group.status();
-        node.serve_nodes_to_the_end(STATUS, move |()| status_once_read(status.clone()))?;
-        node.serve_nodes_to_the_end(WALL_CLOCK, move |()| std::future::ready(wall_clock.now()))?;
+        node.serve_nodes_to_the_end(NodeService::QueueStatus, move |()| {
+            status_once_read(status.clone())
+        })?;
+        node.serve_nodes_to_the_end(NodeService::WallClock, move |()| {
+            std::future::ready(wall_clock.now())
+        })?;
 
         let weak_member = Arc::downgrade(&member);
         QueueHost(node).report_replica(move || weak_member.upgrade()?.metrics());
