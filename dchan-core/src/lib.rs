@@ -85,7 +85,7 @@ pub use timers::{Sleep, Timers};
 pub use trace_context::{in_trace, in_trace_with_state};
 pub use transport::{
     Connection, ErrorKind, Expiries, Expiry, Frame, FrameBatch, FrameSink, FrameStream, Identity,
-    Incoming, Listener, Ready, Received, SocketRetry, Transport, TransportError,
+    Incoming, Listener, Ready, Received, SocketListener, SocketRetry, Transport, TransportError,
 };
 
 /// The other crates whose types and traits appear in this API, in the versions that it uses.

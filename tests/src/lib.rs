@@ -31,7 +31,7 @@ pub use hyper_channel::HyperChannel;
 #[doc(hidden)]
 pub use {membership_suite as full_membership_suite, transport_suite as full_transport_suite};
 
-/// The tutorial's transport passes the suite.
+/// The manual's transport compiles. The tests of the contract run it.
 #[cfg(doctest)]
 #[doc = include_str!("../../docs/writing-a-transport.md")]
 struct WritingATransport;

@@ -3,12 +3,14 @@
 //! `docs/contract.md` lists the numbered rules, and the conformance suite checks each of them.
 
 pub(crate) mod any_host;
+mod byte_stream;
 mod error;
 mod expiry;
 mod frame;
 mod reach;
 mod resolver;
 mod retry;
+mod socket_listener;
 
 use std::{fmt::Debug, future::Future, net::IpAddr, pin::Pin};
 
@@ -22,12 +24,15 @@ pub use expiry::{Expiries, Expiry};
 pub use frame::{Frame, FrameBatch};
 pub(crate) use resolver::RESOLVER;
 pub use retry::SocketRetry;
+pub use socket_listener::SocketListener;
 
 /// Carries frames between two processes.
 ///
 /// The contract in one sentence: *the frames of one lane arrive in order, intact and at most once, or the connection is
 /// reported as broken.* A lane is the stream from one sending node to one receiver, and there is no ordering between
 /// lanes. The core handles everything else: the handshake, flow control, retries, reconnection and limits.
+///
+/// A transport over a stream of bytes only listens and dials: see [`Connection::from_byte_stream`] and [`SocketListener`].
 #[async_trait]
 pub trait Transport: Debug + Send + Sync + 'static {
     /// Returns the name of the transport.
@@ -106,6 +111,13 @@ impl Incoming {
         ready: impl Future<Output = Result<Connection, TransportError>> + Send + 'static,
     ) -> Self {
         Self { peer, ready: Box::pin(ready) }
+    }
+}
+
+impl From<Connection> for Incoming {
+    /// For a transport without a handshake of its own.
+    fn from(connection: Connection) -> Self {
+        Self::new(connection.peer.clone(), async { Ok(connection) })
     }
 }
 

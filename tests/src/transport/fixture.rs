@@ -5,7 +5,8 @@ use dchan_core::{Addr, Transport};
 
 /// Tells the suite how to create a transport and how to inject faults.
 ///
-/// The suite creates a new fixture for each test. [`TcpFixture`](super::TcpFixture) serves for transports over TCP.
+/// The suite creates a new fixture for each test. [`TcpFixture`](super::TcpFixture) serves for transports over TCP, and
+/// [`ByteStreamFixture`](super::ByteStreamFixture) for other streams of bytes.
 /// [`ip`](super::ip) and [`udp`](super::udp) have building blocks for others.
 #[async_trait]
 pub trait TransportFixture: Sync {

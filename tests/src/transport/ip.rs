@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use dchan_core::Addr;
 use socket2::{Domain, Socket, Type};
 use tokio::{
-    io::{AsyncReadExt, AsyncWriteExt, copy_bidirectional},
+    io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, copy_bidirectional},
     net::{TcpListener, TcpSocket, TcpStream},
     task::JoinSet,
     time::{Duration, timeout},
@@ -69,7 +69,15 @@ pub async fn breakable(to: &Addr) -> Breakable {
 /// Connects to `to`, sends `bytes`, and closes the sending direction. A background task keeps reading until the other
 /// side closes the connection.
 pub async fn intrude(to: &Addr, bytes: Vec<u8>) {
-    let mut socket = TcpStream::connect(to.as_str()).await.expect("the listener is there");
+    let socket = TcpStream::connect(to.as_str()).await.expect("the listener is there");
+    send_and_stay(socket, bytes);
+}
+
+/// The part of [`intrude`] that is the same for any stream of bytes.
+pub(super) fn send_and_stay(
+    mut socket: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    bytes: Vec<u8>,
+) {
     tokio::spawn(async move {
         // Whatever the other side makes of it, it must not wait for us.
         let _ = socket.write_all(&bytes).await;

@@ -1,6 +1,7 @@
 //! The checks for a [`Transport`]: one async function for each rule in `docs/contract.md`, named after that rule.
 
 mod arriving;
+mod byte_stream_fixture;
 mod ending;
 mod fixture;
 pub mod ip;
@@ -18,6 +19,7 @@ pub mod udp;
 mod waiting;
 
 pub use arriving::*;
+pub use byte_stream_fixture::{ByteStreamFixture, MALFORMED_FRAMES};
 pub use ending::*;
 pub use fixture::{Breakable, Held, TransportFixture};
 pub use lanes::*;

@@ -15,6 +15,7 @@ pub struct TcpFixture {
 impl TcpFixture {
     /// Creates the fixture. `malformed` has a sequence of bytes for each thing that the transport's format forbids, such
     /// as a header with an excessive length. T-MALFORMED-1 sends each on a connection of its own, and needs at least one.
+    /// For `Connection::from_byte_stream`, pass [`MALFORMED_FRAMES`](super::MALFORMED_FRAMES).
     pub fn new(transport: impl Transport, malformed: &[&[u8]]) -> Self {
         let malformed = malformed.iter().map(|bytes| bytes.to_vec()).collect();
         Self { transport: Arc::new(transport), malformed }

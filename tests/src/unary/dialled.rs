@@ -18,8 +18,9 @@ use super::{
     failed,
     message::{Empty, MAX_BYTES, Numbers},
     tasks::Tasks,
+    tcp,
 };
-use crate::{HyperChannel, tcp};
+use crate::HyperChannel;
 
 /// Connects to a listener. Dropping the future drops the tasks, and the socket with them.
 pub(super) async fn dial(to: &Addr) -> Result<Connection, TransportError> {

@@ -24,14 +24,13 @@ mod arrivals;
 mod dialled;
 mod message;
 mod tasks;
+mod tcp;
 
 use async_trait::async_trait;
 use dchan_core::{Addr, Connection, ErrorKind, Incoming, Listener, Transport, TransportError};
 use http::uri::PathAndQuery;
 use tokio::net::TcpListener;
 use tonic::{Code, Status};
-
-use crate::tcp;
 
 const OPEN: PathAndQuery = PathAndQuery::from_static("/dchan.unary.Link/Open");
 const PUSH: PathAndQuery = PathAndQuery::from_static("/dchan.unary.Link/Push");

@@ -10,3 +10,5 @@ mod rules;
 mod tcp;
 #[cfg(feature = "unary")]
 mod unary;
+#[cfg(unix)]
+mod unix;
