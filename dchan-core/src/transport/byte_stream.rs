@@ -30,8 +30,8 @@ impl Connection {
     /// [`tokio::io::split`] gives the halves of a stream that has no `into_split`.
     ///
     /// A frame is written as the length of its payload (4 bytes), its lane (8 bytes), both big-endian, a byte that is 1
-    /// for the last frame of a lane and else 0, and the payload. All lanes share the stream. Each direction buffers at most
-    /// about 512 KiB, whatever length the peer announces.
+    /// for the last frame of a lane and else 0, and the payload. All lanes share the stream. Each direction buffers less
+    /// than 1 MiB, whatever length the peer announces.
     pub fn from_byte_stream(
         read: impl AsyncRead + Unpin + Send + 'static,
         write: impl AsyncWrite + Unpin + Send + 'static,
@@ -258,5 +258,73 @@ mod tests {
 
         assert!(from.sink.is_flushed());
         assert!(received.iter().eq(&expected));
+    }
+
+    #[tokio::test]
+    async fn a_stream_ends_gracefully_only_between_frames() {
+        let bytes = encoded(&[3, 0]).await;
+        let first_end = HEADER_BYTES + 3;
+
+        for len in 0..=bytes.len() {
+            let (frames, end) = read_to_end(&bytes[..len]).await;
+            assert_eq!(frames, usize::from(len >= first_end) + usize::from(len == bytes.len()));
+            if [0, first_end, bytes.len()].contains(&len) {
+                assert_eq!(end, Ok(()), "after {len} bytes");
+            } else {
+                assert_eq!(end, Err(ErrorKind::Broken), "after {len} bytes");
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn a_header_is_refused_before_its_payload_is_read() {
+        let largest = encoded(&[Frame::MAX]).await;
+        assert_eq!(read_to_end(&largest).await, (1, Ok(())));
+
+        // The first and the last byte of the length, and the flag.
+        for (at, byte) in [(0, 0xff), (3, 1), (HEADER_BYTES - 1, 2)] {
+            let mut header = largest[..HEADER_BYTES].to_vec();
+            header[at] = byte;
+            assert_eq!(read_to_end(&header).await, (0, Err(ErrorKind::Protocol)), "byte {at}");
+        }
+    }
+
+    #[tokio::test]
+    async fn the_buffer_stays_small_however_the_frames_lie_in_it() {
+        let lens: Vec<_> = (0..200).map(|nth| nth * 50_021 % Frame::MAX).collect();
+        assert_eq!(read_to_end(&encoded(&lens).await).await, (lens.len(), Ok(())));
+    }
+
+    /// Returns the bytes of frames whose payloads have these lengths.
+    async fn encoded(lens: &[usize]) -> Vec<u8> {
+        let mut unwritten = Unwritten::default();
+        for &len in lens {
+            unwritten.push(Frame::new(LaneId(16), vec![9; len].into()));
+        }
+
+        let mut bytes = Vec::new();
+        unwritten.write_to(&mut bytes).await.unwrap();
+        bytes
+    }
+
+    /// Returns how many frames these bytes have, and how their stream ends. Checks the size of the buffer meanwhile.
+    async fn read_to_end(bytes: &[u8]) -> (usize, Result<(), ErrorKind>) {
+        let read = Box::new(io::Cursor::new(bytes.to_vec()));
+        let mut stream = Stream { read, buffer: BytesMut::new(), peer: "peer:1".parse().unwrap() };
+
+        let mut frames = 0;
+        loop {
+            let mut batch = FrameBatch::new();
+            let received = stream.recv(&mut batch).await;
+            frames += batch.len();
+
+            let consumed: usize = batch.iter().map(|frame| frame.payload.len()).sum();
+            assert!(consumed + stream.buffer.capacity() < 1 << 20);
+            match received {
+                Ok(Received::Frames) => {}
+                Ok(Received::End) => return (frames, Ok(())),
+                Err(error) => return (frames, Err(error.kind)),
+            }
+        }
     }
 }
