@@ -1,145 +1,60 @@
-//! The mutable state of an inbox, which its lock guards.
+//! The mutable state of an inbox, which its lock guards. [`Core`] coordinates parts that own their state.
 //!
-//! A lane is opened in `lanes`, and gets its credit in `credit`. Its messages are stored in `arrive`, and leave through
-//! `take`, or through `work` if the receiver is a worker. `close` hands back the messages that are left.
+//! ```text
+//! peers, local senders ── open, on_data, put_local ──▶ Core ◀── next, record_taken, close ── the receiver
+//!          ▲                                            │                                        ▲
+//!          └── Effects ── Lanes (Window, InLane) ◀──────┼──────▶ Buffer, Senders, Wakeup ────────┘
+//!                                                       └──────▶ WorkerState, in `work`
+//! ```
 //!
-//! A lane outlives the connections to its sending node, and is *attached* to at most one of them. A *slot* is the
-//! credit for one job at a worker.
+//! This file has what senders do, `receive` what a receiver does, and `work` what a worker does. The parts do not call
+//! each other.
+//!
+//! A message is counted by [`Lanes`], waits in the [`Buffer`], and is settled in [`Lanes`] again.
+//! Whatever frees capacity then [balances](Core::balance) the credit, and whatever may have been the last duty of a lane
+//! or of the inbox ends with [`remove_if_over`](Core::remove_if_over) or [`finish_closing`](Core::finish_closing).
 
-mod activity;
-mod arrive;
-mod broadcasts;
-mod close;
-mod credit;
-mod done;
-mod held;
-mod lanes;
-mod take;
+mod receive;
 mod work;
 
 use std::{
-    collections::VecDeque,
     sync::{Arc, Weak},
     task::Waker,
 };
 
-use litemap::LiteMap;
-
-pub use self::activity::FailedAttempt;
-pub(crate) use self::{
-    done::Round,
-    held::BegunBatch,
-    lanes::LostSender,
-    work::{Arrived, InboxJobId, JobBody, NextJob, Verdict},
-};
+use self::work::WorkerState;
+pub(crate) use self::{receive::Next, work::NextJob};
 use super::{
-    Batch, Body, Fence, Inbox, LocalSender, Source, StreamEnd, Upstream,
-    announced_type::AnnouncedTypes,
+    AnnouncedType, Body, InPlace, Inbox, LocalSender, LostSender, Source,
+    buffer::{Buffer, LocalMessage},
+    effects::Effect,
+    in_lane::InLane,
+    lanes::Lanes,
+    senders::Senders,
+    wakeup::Wakeup,
 };
 use crate::{
     LaneId, NodeId,
     headers::HeaderBlock,
     id::ConnectionNumber,
-    lane::{AccountId, ErasedQueue, Inbound, Volume, Window},
-    wire::{Closed, Credit, NackReason, ReceiverKind, Report, Resumed},
+    lane::{AccountId, Arrival, ErasedQueue, LaneFault, Volume, Window},
+    wire::{Attach, Chunk, Control, DataHeader, Flags, ReceiverKind, Records, TypeSchema, Want},
 };
 
-/// The state of an inbox: its lanes, flow control window and buffered batches. Methods queue their notifications as
-/// [`Effect`]s, which run after the lock is released.
+/// The state of an inbox. Methods queue their notifications as [`Effect`]s, which run after the lock is released.
 pub(crate) struct Core {
     /// The inbox that this is the state of.
     inbox: Weak<Inbox>,
-    window: Window,
-    /// A sorted vector, because there are usually few lanes.
-    lanes: LiteMap<AccountId, InLane>,
-    /// The batches of all lanes that wait for the receiver, in the order of their arrival.
-    queue: VecDeque<Batch>,
-    /// An empty queue of values, for the next message of a sender in this process.
-    spare: Option<Box<dyn ErasedQueue>>,
-    current: Option<CurrentBatch>,
-    /// The batches before `current` that are not settled yet, oldest first: see [`held`].
-    held: Vec<CurrentBatch>,
-    /// How many messages of the receiver's batch were settled when the inbox handed the others back. The receiver must
-    /// deliver exactly these to the application. A second hand-back finds no current batch, and leaves this number.
-    settled_at_hand_back: Option<u64>,
-    state: State,
+    kind: ReceiverKind,
     /// The size limit of a message in bytes, without the header entries that its sending node adds.
     max_message: u64,
-
-    /// Whether lost sending nodes are reported to the receiver.
-    report_lost: bool,
-    /// Lost nodes that have not been reported to the receiver yet.
-    lost: VecDeque<NodeId>,
-    /// Decides when the receiver closes because its senders have finished.
-    senders: done::Senders,
-
-    /// Lanes whose acknowledgement is [scheduled](Self::ack_soon).
-    pending_acks: Vec<AccountId>,
-    /// [`Inbox::flush_acks`] will be called with a heartbeat.
-    flush_scheduled: bool,
-
-    /// Notifications to be sent once the lock is free.
-    effects: Vec<Effect>,
-    /// A thread is sending notifications. Other threads leave theirs to it, so that they keep their order.
-    running_effects: bool,
-    /// The waker of the receiver, while that waits because it has found nothing.
-    waker: Option<Waker>,
-    /// The waker of the receiver, if it must be woken once the lock is free.
-    due_waker: Option<Waker>,
-
-    /// The receiver is a worker: see [`work`].
-    is_worker: bool,
-    /// The number of jobs that the worker held in excess of its slots when credit was last distributed. When that
-    /// number falls, a job has got its slot, and the worker is woken.
-    last_excess: u64,
-    /// Broadcasts do not wait for this receiver.
-    may_miss: bool,
-    /// The worker is draining: it finishes its current jobs, and takes no new ones.
-    takes_no_jobs: bool,
-    /// The jobs are requests: see [`answer_calls`](Self::answer_calls).
-    answers_calls: bool,
-    waiting_answers: work::WaitingAnswers,
-    /// How many jobs wait for the node to stop: see [`stop_within_job`](Self::stop_within_job).
-    stopping_jobs: u64,
-    /// Finished jobs that do not count for their sending nodes, for example because another worker was faster.
-    uncounted: work::Uncounted,
-    /// Set for a server that grows with its lanes.
-    large_requests: Option<Box<work::LargeRequests>>,
-    activity: activity::Activity,
-    /// The fence of this process, if this is the inbox of a worker. It also remembers the outcomes of fenced jobs.
-    fence: Option<Arc<Fence>>,
-}
-
-/// The receiving end of a lane.
-struct InLane {
-    source: Source,
-    /// Counts the messages that have arrived and those that are settled, and knows the lane's connection.
-    inbound: Inbound,
-    /// No more messages arrive: the sending node has sent `Fin`, or is lost.
-    ended: bool,
-    /// The sending node may still need to know how many of its messages were settled, so it gets `Closed` with that
-    /// number when the lane is removed.
-    expects_closed: bool,
-    /// What the lane's end means for its broadcasts.
-    stream_end: StreamEnd,
-    work: work::Work,
-    types: AnnouncedTypes,
-}
-
-/// The batch that the receiver is currently consuming.
-struct CurrentBatch {
-    account: AccountId,
-    /// The messages of the batch that are settled.
-    settled: Volume,
-    /// All messages of the batch.
-    total: Volume,
-}
-
-impl CurrentBatch {
-    /// Whether the receiver is still in the middle of the batch.
-    fn has_unsettled(&self) -> bool {
-        self.settled.messages < self.total.messages
-    }
+    state: State,
+    lanes: Lanes,
+    buffer: Buffer,
+    senders: Senders,
+    wakeup: Wakeup,
+    /// It stays empty unless the receiver is a worker.
+    worker: WorkerState,
 }
 
 /// Whether messages may arrive.
@@ -154,76 +69,6 @@ pub(crate) enum State {
     Stopped,
 }
 
-/// The next item for the receiver.
-pub(crate) enum Next {
-    Batch(Batch),
-    /// This sending node is gone without having finished its lanes.
-    Lost(NodeId),
-    /// Broadcasts may have been missed.
-    Gap,
-    /// All known senders have finished. The receiver must have the nodes asked for others, and then call again.
-    MayBeDone(Round),
-    Empty,
-    Closed,
-    Stopped,
-}
-
-/// A call to a sender, made once the lock is free. See [`Upstream`] and [`LocalSender`].
-pub(crate) enum Effect {
-    Kind(Arc<dyn Upstream>, ConnectionNumber, LaneId, ReceiverKind),
-    Resumed(Arc<dyn Upstream>, ConnectionNumber, Resumed),
-    Credit(Arc<dyn Upstream>, ConnectionNumber, Credit),
-    SendCredit(Arc<dyn Upstream>, ConnectionNumber, LaneId),
-    PiggybackCredit(Arc<dyn Upstream>, ConnectionNumber, LaneId),
-    Stop(Arc<dyn Upstream>, ConnectionNumber, LaneId),
-    Closed(Arc<dyn Upstream>, ConnectionNumber, Closed),
-    Granted(Arc<dyn LocalSender>),
-    StopLocal(Arc<dyn LocalSender>),
-    Returned(Arc<dyn LocalSender>, Vec<Batch>),
-    Taken(Arc<dyn LocalSender>, u64),
-    Skipped(Arc<dyn LocalSender>, Body),
-    Report(Arc<dyn Upstream>, ConnectionNumber, Report),
-    JobSettled {
-        sender: Arc<dyn LocalSender>,
-        number: u64,
-        nack: Option<NackReason>,
-        /// The message, which its sender gets back if the job was not finished.
-        value: Option<Body>,
-    },
-}
-
-impl Effect {
-    /// Notifies the sender that this is for. The lock of the inbox must be free.
-    pub(crate) fn run(self) {
-        match self {
-            Self::Kind(upstream, connection, lane, kind) => upstream.kind(connection, lane, kind),
-            Self::Resumed(upstream, connection, resumed) => upstream.resumed(connection, resumed),
-            Self::Credit(upstream, connection, credit) => upstream.credit(connection, credit),
-            Self::SendCredit(upstream, connection, lane) => upstream.send_credit(connection, lane),
-            Self::PiggybackCredit(upstream, connection, lane) => {
-                upstream.piggyback_credit(connection, lane)
-            }
-            Self::Stop(upstream, connection, lane) => upstream.stop(connection, lane),
-            Self::Closed(upstream, connection, closed) => upstream.closed(connection, closed),
-            Self::Granted(sender) => sender.granted(),
-            Self::StopLocal(sender) => sender.stop(),
-            Self::Returned(sender, batches) => sender.returned(batches),
-            Self::Taken(sender, count) => sender.taken(count),
-            Self::Skipped(sender, message) => sender.skipped(message),
-            Self::Report(upstream, connection, report) => upstream.report(connection, report),
-            Self::JobSettled { sender, number, nack, value } => {
-                sender.job_settled(number, nack, value);
-            }
-        }
-    }
-}
-
-/// Returns the maximum size of a message in a frame, given the limit `max` for its value and the application's headers.
-/// The sending node adds header entries of its own, such as the id of a job, which do not count against that limit.
-fn with_node_entries(max: u64) -> u64 {
-    max.saturating_add(HeaderBlock::NODE as u64)
-}
-
 impl Core {
     /// Creates an open inbox without lanes. `capacity` limits the buffered and in-flight messages of all lanes
     /// together. With `report_lost`, lost sending nodes are reported to the receiver.
@@ -235,171 +80,481 @@ impl Core {
     ) -> Self {
         Self {
             inbox,
-            window: Window::new(capacity).largest(with_node_entries(max_message)),
-            lanes: LiteMap::new(),
-            queue: VecDeque::new(),
-            spare: None,
-            current: None,
-            held: Vec::new(),
-            settled_at_hand_back: None,
-            state: State::Open,
+            kind: ReceiverKind::Plain,
             max_message,
-            report_lost,
-            lost: VecDeque::new(),
-            senders: done::Senders::default(),
-            pending_acks: Vec::new(),
-            flush_scheduled: false,
-            effects: Vec::new(),
-            running_effects: false,
-            waker: None,
-            due_waker: None,
-            is_worker: false,
-            last_excess: 0,
-            may_miss: false,
-            takes_no_jobs: false,
-            answers_calls: false,
-            waiting_answers: work::WaitingAnswers::default(),
-            stopping_jobs: 0,
-            uncounted: work::Uncounted::default(),
-            large_requests: None,
-            activity: activity::Activity::default(),
-            fence: None,
+            state: State::Open,
+            lanes: Lanes::new(Window::new(capacity).largest(with_node_entries(max_message))),
+            buffer: Buffer::default(),
+            senders: Senders::new(report_lost),
+            wakeup: Wakeup::default(),
+            worker: WorkerState::default(),
         }
     }
 
     /// Grants no node more than half of the capacity, if it has at most `lanes_of_node` lanes. Call this before any lane
     /// is opened, and for a worker after [`set_worker`](Self::set_worker).
     pub(crate) fn keep_half_free(&mut self, lanes_of_node: u64) {
-        self.window.keep_half_free(lanes_of_node);
-    }
-
-    /// Makes this the inbox of a worker. `capacity` limits the number of jobs that are buffered, running or in transit,
-    /// and the bytes of the jobs that have not started. Call this before any lane is opened.
-    pub(crate) fn set_worker(&mut self, capacity: Volume) {
-        let largest = with_node_entries(self.max_message);
-        self.window = Window::new(capacity).largest(largest).lends_slots();
-        self.activity.track_start_times(capacity.messages);
-        self.is_worker = true;
-    }
-
-    /// Makes the inbox of a worker that of a server, which lends some slots in advance. Call this before any lane is
-    /// opened.
-    pub(crate) fn keep_standing_slots(&mut self) {
-        self.window.keep_standing_slots();
-    }
-
-    /// Gives a server two further slots for each lane. Its running requests are then limited by their size instead.
-    pub(crate) fn grow_with_lanes(&mut self) {
-        self.window.grow_with_lanes();
-        self.large_requests = Some(Box::default());
-    }
-
-    /// Whether the receiver is a worker, whose messages are settled one by one.
-    pub(crate) fn is_worker(&self) -> bool {
-        self.is_worker
+        self.lanes.window.keep_half_free(lanes_of_node);
     }
 
     /// Lets broadcasts skip this receiver while its buffer is full. Call this before any lane is opened.
     pub(crate) fn set_may_miss(&mut self) {
-        self.may_miss = true;
+        self.kind = ReceiverKind::MayMiss;
     }
 
     /// Returns the kind of receiver.
     pub(crate) fn kind(&self) -> ReceiverKind {
-        match (self.is_worker, self.may_miss) {
-            (true, _) => ReceiverKind::Worker,
-            (false, true) => ReceiverKind::MayMiss,
-            (false, false) => ReceiverKind::Plain,
-        }
+        self.kind
     }
 
-    /// Whether a sender must be notified or the receiver woken.
-    #[inline]
-    pub(crate) fn has_effects(&self) -> bool {
-        !self.effects.is_empty() || self.due_waker.is_some()
-    }
-
-    /// Removes the effects that the caller must run. Returns none if another thread is running effects, because that
-    /// thread will run these too.
-    ///
-    /// A caller that gets effects is the running thread from then on. It must call this again with `is_running_thread`,
-    /// until it gets none.
-    pub(crate) fn take_effects(&mut self, is_running_thread: bool) -> Vec<Effect> {
-        if self.running_effects && !is_running_thread {
-            return Vec::new();
-        }
-
-        self.running_effects = !self.effects.is_empty();
-        std::mem::take(&mut self.effects)
-    }
-
-    /// Registers the waker of the receiver. Returns the waker that it replaces, to be dropped without the lock.
-    #[must_use]
-    pub(crate) fn register_waker(&mut self, waker: &Waker) -> Option<Waker> {
-        match &self.waker {
-            Some(known) if known.will_wake(waker) => None,
-            _ => self.waker.replace(waker.clone()),
-        }
-    }
-
-    /// Has the receiver woken once the lock is free, if it is waiting.
-    #[inline]
-    fn wake(&mut self) {
-        if self.waker.is_some() {
-            self.due_waker = self.waker.take();
-        }
-    }
-
-    /// Removes the waker that the caller must wake once the lock is free.
-    pub(crate) fn take_due_waker(&mut self) -> Option<Waker> {
-        self.due_waker.take()
-    }
-
-    /// Whether the buffered messages are below the capacity, both in number and in bytes.
-    pub(crate) fn has_capacity(&self) -> bool {
-        self.window.stored().is_within(self.window.capacity())
-    }
-
-    /// Whether the buffered messages fill half of the capacity, in number or in bytes.
-    pub(crate) fn is_half_full(&self) -> bool {
-        !self.window.stored().is_within(self.window.capacity() / 2)
-    }
-
-    /// The messages that are not taken. `progress` says how far the receiver is in its current batch.
-    pub(crate) fn queued(&self, progress: Volume) -> Volume {
-        let mut queued = Volume::default();
-        for batch in &self.queue {
-            queued += Volume::new(batch.count, batch.bytes);
-        }
-        if let Some(current) = &self.current {
-            queued += current.total.saturating_sub(progress);
-        }
-        for batch in &self.held {
-            queued += batch.total.saturating_sub(batch.settled);
-        }
-        queued
-    }
-
-    /// Counts the messages that the application has yet to get, up to `max`. It has got `delivered` of the current batch.
-    pub(crate) fn waiting(&self, delivered: u64, max: u64) -> u64 {
-        if self.state == State::Stopped {
-            return 0;
-        }
-
-        let current = self.current.as_ref().map_or(0, |current| current.total.messages);
-        let mut waiting = current.saturating_sub(delivered);
-        for batch in &self.queue {
-            // Each of many thousand messages may be a batch of its own.
-            if waiting >= max {
-                break;
-            }
-            waiting += batch.count;
-        }
-        waiting.min(max)
+    /// Whether the receiver is a worker, whose messages are settled one by one.
+    pub(crate) fn is_worker(&self) -> bool {
+        self.kind == ReceiverKind::Worker
     }
 
     /// Whether messages may still arrive.
     pub(crate) fn state(&self) -> State {
         self.state
     }
+
+    // ---- notifications ----
+
+    /// Whether a sender must be notified or the receiver woken.
+    #[inline]
+    pub(super) fn has_effects(&self) -> bool {
+        !self.lanes.effects.is_empty() || self.wakeup.is_due()
+    }
+
+    /// See [`Effects::take`](super::effects::Effects::take).
+    pub(crate) fn take_effects(&mut self, is_running_thread: bool) -> Vec<Effect> {
+        self.lanes.effects.take(is_running_thread)
+    }
+
+    /// Registers the waker of the receiver. Returns the waker that it replaces, to be dropped without the lock.
+    #[must_use]
+    pub(super) fn register_waker(&mut self, waker: &Waker) -> Option<Waker> {
+        self.wakeup.register(waker)
+    }
+
+    /// Removes the waker that the caller must wake once the lock is free.
+    pub(super) fn take_due_waker(&mut self) -> Option<Waker> {
+        self.wakeup.take_due()
+    }
+
+    // ---- the life of a lane ----
+
+    /// Adds a lane of another node, and answers its `Attach`. `None` if the receiver accepts no new lanes.
+    pub(crate) fn open(
+        &mut self,
+        source: Source,
+        connection: ConnectionNumber,
+        attach: &Attach,
+    ) -> Option<AccountId> {
+        if self.state != State::Open {
+            return None;
+        }
+
+        let account = self.add_lane(source);
+        self.attach(account, connection, attach);
+        Some(account)
+    }
+
+    /// Adds a lane of a sender in this process. `None` if the receiver accepts no new lanes.
+    pub(crate) fn open_local(
+        &mut self,
+        node: NodeId,
+        sender: Arc<dyn LocalSender>,
+    ) -> Option<AccountId> {
+        if self.state != State::Open {
+            return None;
+        }
+
+        let account = self.add_lane(Source::Local { node, sender });
+        // A plain receiver grants credit in advance. A worker lends a slot only to a lane in which a job is waiting.
+        self.lanes.window.attach(account, !self.is_worker());
+        self.lanes.window.offer_standing_slots(account);
+        self.balance(None);
+        Some(account)
+    }
+
+    /// Adds a lane that has neither a connection nor credit yet.
+    fn add_lane(&mut self, source: Source) -> AccountId {
+        self.senders.on_sender();
+        self.lanes.add(source)
+    }
+
+    /// Moves a lane to `connection`, if that is newer than its last one, and answers its `Attach`. If this node has
+    /// given the lane up, and no job of it is left, the sending node learns instead how the lane ended, as soon as the
+    /// stored messages are taken.
+    pub(crate) fn attach(
+        &mut self,
+        account: AccountId,
+        connection: ConnectionNumber,
+        attach: &Attach,
+    ) {
+        let is_open = self.state == State::Open;
+        let Some(lane) = self.lanes.get_mut(account) else {
+            return;
+        };
+
+        lane.revive_if_awaited();
+        if lane.has_ended() {
+            self.remove_if_over(account);
+            return;
+        }
+
+        let Source::Remote { lane: id, upstream, .. } = lane.source().clone() else {
+            return;
+        };
+        let is_newest = lane.inbound.attach(connection, attach.settled);
+        if !is_newest {
+            // A newer connection has replaced this one.
+            return;
+        }
+        lane.jobs.return_forgotten(|number| upstream.is_late(id, number));
+
+        // A worker lends slots only to a lane in which a job is waiting: see `attach_worker`.
+        let wants_credit = attach.wanting && is_open;
+        self.lanes.window.attach(account, wants_credit && !self.is_worker());
+        if !is_open {
+            self.lanes.window.hold_back(account, true);
+        }
+        self.balance(Some(account));
+
+        self.lanes.answer_attach(account, self.kind, self.max_message);
+        self.attach_worker(account);
+        if !is_open {
+            // `Stop` follows the answer, so that messages which the last connection lost go to other receivers, too.
+            self.lanes.stop(account);
+        }
+
+        // The receiver may be working through a batch that came through an earlier connection. The messages that it
+        // takes are acknowledged with a heartbeat, which must now come from this connection.
+        self.schedule_flush();
+    }
+
+    /// Takes an incoming lane out of its connection, which is gone. Its unused credit is free for other lanes, and
+    /// messages that have arrived stay.
+    pub(crate) fn detach(&mut self, account: AccountId) {
+        if let Some(lane) = self.lanes.get_mut(account) {
+            lane.inbound.detach();
+            self.lanes.window.detach(account);
+            self.balance(None);
+            self.finish_closing();
+        }
+    }
+
+    /// Handles `Fin` from the sending node: the lane ends, and messages that have arrived are still delivered.
+    pub(crate) fn on_fin(&mut self, account: AccountId, connection: ConnectionNumber) {
+        let Some(lane) = self.lanes.get_mut(account) else {
+            return;
+        };
+
+        lane.inbound.on_fin(connection);
+        if lane.inbound.is_finished() {
+            self.end_lane(account);
+        }
+    }
+
+    /// Ends a lane whose sending node is gone, was unreachable for too long, has abandoned the lane or has violated the
+    /// protocol. Buffered messages are still delivered, jobs that finish from now on are [late](super::Upstream::done_late),
+    /// and the loss is reported to the receiver if it asked for that.
+    pub(crate) fn sender_lost(&mut self, account: AccountId, sender: LostSender) {
+        let Some(lane) = self.lanes.get_mut(account) else {
+            return;
+        };
+
+        lane.give_up(sender, !self.worker.answers_calls());
+        if !lane.has_ended() {
+            self.senders.on_lost(lane.node());
+        }
+        self.end_lane(account);
+    }
+
+    /// Ends the lane of a sender in this process, which sends nothing more.
+    pub(crate) fn finish_local(&mut self, account: AccountId) {
+        if self.lanes.get(account).is_some() {
+            self.end_lane(account);
+        }
+    }
+
+    /// Marks a lane as ended, and frees its unused credit. It is removed when its last message is settled, and no
+    /// outcome of a job must still be confirmed.
+    fn end_lane(&mut self, account: AccountId) {
+        if let Some(lane) = self.lanes.get_mut(account) {
+            lane.end();
+        }
+        if self.worker.answers_calls() {
+            // A server delays its reports, and the lane cannot be removed before they are confirmed.
+            self.lanes.send_credit(account);
+        }
+
+        self.lanes.window.detach(account);
+        self.remove_if_over(account);
+        self.balance(None);
+        self.finish_closing();
+        self.wakeup.wake();
+    }
+
+    /// Removes a lane if it [is over](InLane::is_over).
+    #[inline]
+    fn remove_if_over(&mut self, account: AccountId) {
+        if self.lanes.get(account).is_some_and(InLane::is_over) {
+            self.remove_lane(account);
+        }
+    }
+
+    fn remove_lane(&mut self, account: AccountId) {
+        if let Some(lane) = self.lanes.remove(account) {
+            self.worker.on_lane_removed(account, &lane);
+            self.track_broadcasts(|missed| missed.on_lane_removed(account, lane.stream_end()));
+        }
+    }
+
+    // ---- arrival ----
+
+    /// Stores the small messages of a frame, unless the lane is not in `connection`. Returns an error if the sending
+    /// node has violated the protocol.
+    pub(crate) fn on_data(
+        &mut self,
+        account: AccountId,
+        connection: ConnectionNumber,
+        header: &DataHeader,
+        records: Records,
+        in_place: &InPlace,
+    ) -> Result<(), LaneFault> {
+        let has_caught_up = self.buffer.is_empty();
+        let records = in_place.keep_or_copy(records, has_caught_up);
+        match self.lanes.on_data(account, connection, header, records)? {
+            Some((arrival, bytes)) => self.enqueue(account, arrival, bytes),
+            None => Ok(()),
+        }
+    }
+
+    /// As [`on_data`](Self::on_data), for a part of a large message, which is queued for the receiver after its last
+    /// part.
+    pub(crate) fn on_chunk(
+        &mut self,
+        account: AccountId,
+        connection: ConnectionNumber,
+        header: &DataHeader,
+        chunk: Chunk,
+    ) -> Result<(), LaneFault> {
+        // The entries that the sending node adds to the headers do not count against the size limit.
+        let max = if chunk.flags.has(Flags::HEADERS) {
+            with_node_entries(self.max_message)
+        } else {
+            self.max_message
+        };
+        let chunk = Chunk { body: InPlace::keep_or_copy_chunk(chunk.body), ..chunk };
+
+        match self.lanes.on_chunk(account, connection, header, chunk, max)? {
+            Some((arrival, bytes)) => self.enqueue(account, arrival, bytes),
+            None => Ok(()),
+        }
+    }
+
+    /// Queues messages for the receiver, or returns them if it is a worker that takes no new jobs. An error means that
+    /// no correct node would have sent them now; the messages are handled regardless.
+    fn enqueue(
+        &mut self,
+        account: AccountId,
+        arrival: Arrival,
+        bytes: u64,
+    ) -> Result<(), LaneFault> {
+        let Some(lane) = self.lanes.get(account) else {
+            return Ok(());
+        };
+        // The lane lists its undecodable messages until the sending node confirms them. A node that only goes on
+        // sending would make that list grow without bound.
+        let acks_confirmed = lane.inbound.check_unconfirmed(self.lanes.window.max_unconfirmed());
+
+        let count = u64::from(arrival.count);
+        self.buffer.push(lane.batch_of(account, arrival, bytes));
+
+        let reports_confirmed = self.on_jobs(account, count);
+        if !self.is_worker() && self.lanes.window.has_credit_waiters() {
+            // The messages may have filled the share of their lane, which then gets the headroom.
+            self.balance(None);
+        }
+        if self.worker.takes_no_jobs() {
+            // The jobs were in transit when the worker closed, and the worker may be gone by now.
+            self.return_unbegun();
+        }
+        self.wakeup.wake();
+
+        acks_confirmed.and(reports_confirmed)
+    }
+
+    /// Records the type that the sending node has announced for the next messages of a lane.
+    pub(crate) fn on_schema(
+        &mut self,
+        account: AccountId,
+        connection: ConnectionNumber,
+        schema: &TypeSchema,
+    ) {
+        if let Some(lane) = self.lanes.get_mut(account) {
+            lane.on_schema(connection, schema);
+        }
+    }
+
+    /// Records that the sending node does not know the type of the next messages of a lane.
+    pub(crate) fn on_unknown_type(&mut self, account: AccountId, connection: ConnectionNumber) {
+        if let Some(lane) = self.lanes.get_mut(account) {
+            lane.on_unknown_type(connection);
+        }
+    }
+
+    /// Whether the lane of a sender in this process still accepts messages: neither has the sender finished, nor has
+    /// the receiver begun to close. `true` does not mean that there is credit.
+    pub(crate) fn takes_local(&self, account: AccountId) -> bool {
+        self.lanes.get(account).is_some_and(|lane| !lane.has_ended())
+    }
+
+    /// Stores a message of a sender in this process. The caller has checked that there is credit, and that the lane
+    /// [accepts](Self::takes_local) the message. `announced_type` is the type of an encoded message, if it must be
+    /// compared with the receiver's.
+    ///
+    /// `put` gets the body of the last batch, if that is of the same lane, and the spare queue of values. It either
+    /// appends the message to that body and returns `None`, or returns the body of a new batch.
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    pub(crate) fn put_local(
+        &mut self,
+        account: AccountId,
+        bytes: u64,
+        announced_type: Option<Arc<AnnouncedType>>,
+        put: impl FnOnce(Option<&mut Body>, &mut Option<Box<dyn ErasedQueue>>) -> Option<Body>,
+    ) {
+        let Some(lane) = self.lanes.get_mut(account) else {
+            return;
+        };
+
+        let number = lane.inbound.received();
+        lane.inbound.receive_local(1);
+        let from = lane.node();
+        self.lanes.window.on_received_local(account, Volume::new(1, bytes));
+
+        self.buffer
+            .put_local(LocalMessage { account, from, number, bytes, announced_type }, put);
+
+        if self.is_worker() {
+            // This fails only for unconfirmed reports, and a local sender gets no reports.
+            let _cannot_fail = self.on_jobs(account, 1);
+        }
+        if self.lanes.window.excess() > 0 {
+            // The worker has more jobs than slots, because a job that can go to no other worker may be sent ahead of
+            // the credit. Other lanes may have unused slots, which can be reclaimed for it.
+            self.balance(None);
+        }
+        self.wakeup.wake();
+    }
+
+    // ---- credit, which a sender in this process reads directly ----
+
+    /// [Distributes](Lanes::balance) free credit among the lanes that wait for it.
+    fn balance(&mut self, attaching: Option<AccountId>) {
+        let has_new_slot = self.lanes.balance(attaching);
+        if has_new_slot {
+            // The worker may begin the job that was admitted without one.
+            self.wakeup.wake();
+        }
+        if self.lanes.window.waits_for_heartbeat() {
+            self.schedule_flush();
+        }
+    }
+
+    /// See [`Lanes::due`].
+    pub(crate) fn due(
+        &mut self,
+        account: AccountId,
+        id: LaneId,
+        connection: ConnectionNumber,
+    ) -> Vec<Control> {
+        self.lanes.due(account, id, connection)
+    }
+
+    /// Handles a `Want`: the sending node returns credit, requests some, or asks for an early acknowledgement.
+    /// Returns an error if no correct node can have sent it.
+    pub(crate) fn on_want(
+        &mut self,
+        account: AccountId,
+        connection: ConnectionNumber,
+        want: &Want,
+    ) -> Result<(), LaneFault> {
+        let Some(lane) = self.lanes.get(account) else {
+            return Ok(());
+        };
+        // A lane that has ended has no credit to return.
+        if !lane.inbound.is_attached(connection) || lane.has_ended() {
+            return Ok(());
+        }
+
+        self.lanes.window.on_want(account, want)?;
+        self.balance(None);
+        if self.lanes.window.is_ack_awaited(account) {
+            self.lanes.send_credit(account);
+        }
+        Ok(())
+    }
+
+    /// Handles the notice that the permits of a sending node hold all that is left of its `limit`.
+    pub(crate) fn on_blocked_by_permits(&mut self, account: AccountId, limit: u64) {
+        self.lanes.window.on_blocked_by_permits(account, limit);
+        self.balance(None);
+    }
+
+    /// Whether another lane waits for credit that this one has not used.
+    pub(crate) fn withholds_credit(&self, account: AccountId) -> bool {
+        self.lanes.window.withholds_credit(account)
+    }
+
+    /// Requests credit for a sender in this process that waits for it. The lane may have some as soon as this returns.
+    pub(crate) fn request_local_credit(&mut self, account: AccountId) {
+        self.lanes.window.request_credit(account);
+        let permits = self.lanes.local_permits(account);
+        self.lanes.window.check_local_permits(account, permits);
+        self.balance(None);
+    }
+
+    /// Requests credit for a local sender that found none and moved on to another receiver. Does nothing if its lane
+    /// already wants credit, and has no permits that could block it.
+    pub(crate) fn request_local_credit_if_idle(&mut self, account: AccountId) {
+        if self.lanes.window.wants_no_credit(account) || self.lanes.local_permits(account) > 0 {
+            self.request_local_credit(account);
+        }
+    }
+
+    /// Distributes credit again, as a sender in this process has dropped a permit, whose credit others may be waiting
+    /// for.
+    pub(crate) fn on_local_permit_released(&mut self) {
+        self.lanes.window.on_permit_released();
+        self.balance(None);
+    }
+
+    /// How many messages a sender in this process has unused credit for, including credit that permits have reserved.
+    pub(crate) fn local_credit(&self, account: AccountId) -> u64 {
+        self.lanes.window.unused(account)
+    }
+
+    /// How much a sender in this process has sent.
+    pub(crate) fn local_received(&self, account: AccountId) -> Volume {
+        self.lanes.window.received(account)
+    }
+
+    /// Whether a sender in this process has credit for its messages up to `received`, which is an earlier result of
+    /// [`local_received`](Self::local_received).
+    pub(crate) fn covers_local(&self, account: AccountId, received: Volume) -> bool {
+        self.lanes.window.covers(account, received)
+    }
+
+    /// Whether a sender in this process has sent more messages than it had credit for, and these wait.
+    pub(crate) fn is_local_overdrawn(&self, account: AccountId) -> bool {
+        self.lanes.window.is_overdrawn(account)
+    }
+}
+
+/// Returns the maximum size of a message in a frame, given the limit `max` for its value and the application's headers.
+/// The sending node adds header entries of its own, such as the id of a job, which do not count against that limit.
+fn with_node_entries(max: u64) -> u64 {
+    max.saturating_add(HeaderBlock::NODE as u64)
 }

@@ -14,14 +14,26 @@
 //! - *Credit* is how many messages and bytes a lane may still send. The window divides the buffer capacity into credit.
 //! - An *effect* is a notification of a sender, which is queued under the lock and sent after its release.
 
+mod activity;
 mod announced_type;
+mod buffer;
 mod core;
+mod effects;
 mod fence;
+mod in_lane;
 mod in_place;
+mod job;
+mod lane_jobs;
+mod lanes;
+mod large_requests;
 mod missed;
+mod senders;
 mod source;
+mod uncounted;
 mod undecodable;
 mod undecodable_index;
+mod waiting_answers;
+mod wakeup;
 
 use std::{
     collections::VecDeque,
@@ -44,17 +56,19 @@ use crate::{
     wire::{Flags, Records},
 };
 
-pub use self::core::FailedAttempt;
+pub use self::activity::FailedAttempt;
 pub(crate) use self::{
     announced_type::{AnnouncedType, log_difference},
-    core::{
-        Arrived, BegunBatch, Core, InboxJobId, JobBody, LostSender, Next, NextJob, Round, State,
-        Verdict,
-    },
+    buffer::BegunBatch,
+    core::{Core, Next, NextJob, State},
     fence::{Ended, Fence, FencedJob},
+    in_lane::LostSender,
     in_place::InPlace,
+    job::{Arrived, InboxJobId, JobBody},
     missed::{Gaps, MissedBroadcasts, StreamEnd},
+    senders::Round,
     source::{AckUrgency, LocalSender, Source, Upstream},
+    uncounted::Verdict,
     undecodable::{DecodeError, UndecodableMessages},
     undecodable_index::UndecodableIndex,
 };

@@ -1,12 +1,37 @@
-//! Extracts the payload of a single job from a batch.
+//! A single job, as it leaves its batch.
+
+use std::sync::Arc;
 
 use bytes::Bytes;
 
 use crate::{
-    inbox::{Batch, Body},
-    lane::{ErasedQueue, Meta},
+    NodeId,
+    inbox::{AnnouncedType, Batch, Body, FencedJob},
+    lane::{AccountId, ErasedQueue, LoanMark, Meta},
     wire::{Flags, Record},
 };
+
+/// Identifies a job within an inbox, by its lane and its number in that lane. Applications see a
+/// [`JobId`](crate::JobId) instead.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct InboxJobId {
+    pub(crate) account: AccountId,
+    pub(crate) number: u64,
+}
+
+/// A job for the application.
+pub(crate) struct Arrived {
+    pub(crate) id: InboxJobId,
+    /// The id that the job has for applications, unless its metadata has one from an earlier attempt.
+    pub(crate) first_id: crate::JobId,
+    pub(crate) from: NodeId,
+    pub(crate) flags: Flags,
+    pub(crate) body: JobBody,
+    /// The sender is in this process, and has kept no copy of the message.
+    pub(crate) is_local: bool,
+    /// The type that the sending node has announced. `None` if it is known to fit, or the job is a value.
+    pub(crate) announced_type: Option<Arc<AnnouncedType>>,
+}
 
 /// The payload of a job.
 pub(crate) enum JobBody {
@@ -74,5 +99,37 @@ impl Batch {
         self.count = self.count.saturating_sub(1);
         self.bytes = self.bytes.saturating_sub(job.bytes);
         Some(job)
+    }
+
+    /// The fenced jobs in this batch.
+    pub(super) fn fenced_jobs(&self) -> Vec<FencedJob> {
+        match &self.body {
+            Body::Records(records) => records
+                .clone()
+                .filter_map(|record| FencedJob::of_encoded(record.flags, record.body))
+                .collect(),
+            Body::Single { meta: Some(meta), .. } => Vec::from_iter(FencedJob::of(meta)),
+            Body::Single { flags, pieces, meta: None } => {
+                let job =
+                    pieces.first().and_then(|first| FencedJob::of_encoded(*flags, first.clone()));
+                Vec::from_iter(job)
+            }
+            // Queues send their jobs encoded, also within a process.
+            Body::Values(_) => Vec::new(),
+        }
+    }
+}
+
+impl FencedJob {
+    /// Identifies a job by its metadata. `None` unless a queue has lent the job.
+    pub(super) fn of(meta: &Meta) -> Option<Self> {
+        let LoanMark { stamp, fence } = meta.loan?;
+        Some(Self { id: meta.job?, stamp, fence })
+    }
+
+    /// Like [`of`](Self::of), for a job whose metadata is still encoded at the start of `message`.
+    fn of_encoded(mut flags: Flags, mut message: Bytes) -> Option<Self> {
+        let meta = Meta::detach(&mut flags, &mut message)?;
+        Self::of(&meta)
     }
 }

@@ -8,7 +8,7 @@ const MAX_BYTES: u64 = 32 << 20;
 
 /// The running requests that are larger than a chunk. The slots are a sufficient bound for the others.
 #[derive(Default)]
-pub(in crate::inbox::core) struct LargeRequests {
+pub(super) struct LargeRequests {
     running: Vec<(InboxJobId, u64)>,
     bytes: u64,
 }

@@ -5,10 +5,11 @@ use rangemap::RangeSet;
 
 use super::*;
 use crate::{
-    Boot, Namespace, NodeId, ReceiverId,
-    inbox::{Inbox, InboxJobId, Upstream},
+    Boot, LaneId, Namespace, NodeId, ReceiverId,
+    id::ConnectionNumber,
+    inbox::{Inbox, InboxJobId, Source, Upstream},
     lane::Volume,
-    wire::{Attach, Closed, Control, Credit, Flags, ReceiverKind, Resumed},
+    wire::{Attach, Closed, Control, Credit, Flags, ReceiverKind, Report, Resumed},
 };
 
 const LANE: LaneId = LaneId(17);
@@ -61,7 +62,14 @@ fn no_report_overtakes_those_that_the_last_connection_has_lost() {
     inbox.with(|core| {
         let account = core.open(source, ConnectionNumber(1), &attach).unwrap();
         let first = done(core, account, 0);
-        assert_eq!(core.reports(account, LANE, ConnectionNumber(1)).len(), 1);
+        assert_eq!(
+            core.lanes
+                .get_mut(account)
+                .unwrap()
+                .new_reports(LANE, ConnectionNumber(1))
+                .len(),
+            1
+        );
 
         core.attach(account, ConnectionNumber(2), &attach);
         let second = done(core, account, 1);

@@ -15,7 +15,7 @@ const MAX_FOR_ALL: Volume = Volume { messages: 16 * 1024, bytes: 64 << 20 };
 
 /// The waiting answers of one server. A caller is known by the lane of its requests.
 #[derive(Default)]
-pub(in crate::inbox::core) struct WaitingAnswers {
+pub(super) struct WaitingAnswers {
     callers: BTreeMap<AccountId, Caller>,
     total: Volume,
 }
@@ -30,7 +30,7 @@ struct Caller {
 
 impl WaitingAnswers {
     /// Returns how many answers wait.
-    pub(in crate::inbox::core) fn count(&self) -> u64 {
+    pub(super) fn count(&self) -> u64 {
         self.total.messages
     }
 

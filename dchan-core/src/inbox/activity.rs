@@ -4,7 +4,7 @@ use std::{collections::VecDeque, sync::Arc};
 
 use tokio::time::Instant;
 
-use super::{Arrived, Core, InboxJobId};
+use super::{Arrived, InboxJobId};
 use crate::{base::retry::Cause, metrics::Durations, wire::NackReason};
 
 /// The most jobs that a worker times at once. A worker with more slots is assumed to run short jobs, for which reading the
@@ -145,29 +145,5 @@ impl Activity {
     /// The timed job that the application has had for longest.
     pub(crate) fn oldest(&self) -> Option<Begun> {
         self.begun.iter().flatten().min_by_key(|begun| begun.at).copied()
-    }
-}
-
-impl Core {
-    /// Returns the worker's statistics.
-    pub(crate) fn activity(&self) -> &Activity {
-        &self.activity
-    }
-
-    /// Records why a job does not fit the type of the worker.
-    pub(crate) fn on_unreadable(&mut self, reason: Arc<str>) {
-        self.activity.unreadable = Some(reason);
-    }
-
-    /// Returns the number of jobs that the application is running. Buffered jobs are not included, nor are requests
-    /// whose answers wait.
-    pub(crate) fn begun_jobs(&self) -> u64 {
-        self.unsettled_jobs()
-            .saturating_sub(self.buffered_jobs() + self.waiting_answers.count())
-    }
-
-    /// How many messages the receiver has taken through the lanes that it has now.
-    pub(crate) fn taken(&self) -> u64 {
-        self.lanes.values().map(|lane| lane.inbound.settled()).sum()
     }
 }
