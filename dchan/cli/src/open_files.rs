@@ -1,12 +1,9 @@
 //! Raises the soft limit of open files (`RLIMIT_NOFILE`), which is often 1,024 for the sake of programs that use `select`.
 
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tracing::debug;
 
 use crate::{args::Command, log::TARGET};
 
-/// A limit that macOS accepts even if it refuses the hard limit (`OPEN_MAX`).
-const PORTABLE_LIMIT: u64 = 10_240;
 /// The files that `work` and `serve` need for their node.
 const FILES_PER_NODE: u64 = 256;
 /// The files that `work` and `serve` need for each running command: its stdin, stdout and stderr.
@@ -22,22 +19,7 @@ pub(crate) fn raise_limit(command: &Command) {
         _ => u64::MAX,
     };
 
-    // `None` is unlimited.
-    let Rlimit { current: Some(current), maximum } = getrlimit(Resource::Nofile) else {
-        return;
-    };
-
-    // If the system refuses the wanted limit, the portable one is tried.
-    let wanted = wanted.min(maximum.unwrap_or(u64::MAX));
-    for limit in [wanted, wanted.min(PORTABLE_LIMIT)] {
-        if limit <= current {
-            return;
-        }
-        match setrlimit(Resource::Nofile, Rlimit { current: Some(limit), maximum }) {
-            Ok(()) => return,
-            Err(error) => {
-                debug!(target: TARGET, limit, %error, "cannot raise the limit of open files")
-            }
-        }
+    if let Err(error) = rlimit::increase_nofile_limit(wanted) {
+        debug!(target: TARGET, %error, "cannot raise the limit of open files");
     }
 }

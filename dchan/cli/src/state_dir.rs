@@ -26,7 +26,13 @@ fn dir_of(cluster: &str, variable: impl Fn(&str) -> Option<OsString>) -> Option<
 
 /// Returns the path in the value of a variable. A relative path is ignored, as the XDG specification demands.
 fn absolute_path(value: Option<OsString>) -> Option<PathBuf> {
-    let path = resolve_path(value?.into()).ok()?;
+    // A directory that exists as it is written may hold the identity of the node.
+    let given = PathBuf::from(value?);
+    let path = if given.exists() {
+        given
+    } else {
+        resolve_path(given).ok()?
+    };
     path.is_absolute().then_some(path)
 }
 
@@ -69,6 +75,18 @@ mod tests {
         let relative = ("XDG_STATE_HOME", "state");
         assert_eq!(dir("a", &[home, relative]).unwrap(), Path::new("/home/u/.local/state/dchan/a"));
         assert_eq!(dir("a", &[]), None);
+    }
+
+    #[cfg(unix)]
+    #[test]
+    fn a_home_with_a_carriage_return_is_kept_only_if_it_exists() {
+        let root = tempfile::tempdir().unwrap();
+        let home = root.path().join("u\r");
+        let found = || dir("a", &[("HOME", home.to_str().unwrap())]).unwrap();
+        assert_eq!(found(), root.path().join("u/.local/state/dchan/a"));
+
+        std::fs::create_dir(&home).unwrap();
+        assert_eq!(found(), home.join(".local/state/dchan/a"));
     }
 
     #[test]

@@ -2,16 +2,17 @@
 
 use std::process::id;
 
-use ratatui::crossterm::terminal::window_size;
+use procfs_core::{FromRead, process::Stat};
+use ratatui::crossterm::{
+    cursor::{MoveTo, MoveUp, RestorePosition, SavePosition},
+    terminal::{Clear, ClearType, window_size},
+};
 
 use crate::stderr;
 
 /// Erases from the cursor to the end of its row.
-const ERASE_ROW: &str = "\x1b[K";
-const SAVE_CURSOR: &str = "\x1b7";
-const RESTORE_CURSOR: &str = "\x1b8";
-const CURSOR_UP: &str = "\x1b[A";
-/// Lets the whole screen scroll.
+const ERASE_ROW: Clear = Clear(ClearType::UntilNewLine);
+/// Lets the whole screen scroll. crossterm has no commands for the region that scrolls.
 const RESET_SCROLL_REGION: &str = "\x1b[r";
 
 /// A line that each update replaces.
@@ -84,9 +85,9 @@ fn show_last(shown: &mut Option<Size>, size: Option<Size>, text: &str) {
     if let Some(Size { columns, rows }) = size {
         // A text that reached the last column would begin another line.
         let text: String = text.chars().take(usize::from(columns) - 1).collect();
-        let to_last_row = move_to_row(rows);
+        let to_last_row = MoveTo(0, rows - 1);
         stderr::print_if_idle(&format!(
-            "{SAVE_CURSOR}{to_last_row}{ERASE_ROW}{text}{RESTORE_CURSOR}"
+            "{SavePosition}{to_last_row}{ERASE_ROW}{text}{RestorePosition}"
         ));
     }
 }
@@ -97,18 +98,13 @@ fn reserve_last_row(size: Size) -> String {
 
     // Setting the region moves the cursor, so the cursor is saved around that. The newline and the step up cancel out,
     // unless the cursor is in the last row: then the screen scrolls, and the cursor ends up within the region.
-    format!("\n{SAVE_CURSOR}{set_scroll_region}{RESTORE_CURSOR}{CURSOR_UP}")
+    format!("\n{SavePosition}{set_scroll_region}{RestorePosition}{}", MoveUp(1))
 }
 
 /// Returns the escape sequence that lets all rows scroll, and erases the last one.
 fn release_last_row(size: Size) -> String {
-    let to_last_row = move_to_row(size.rows);
-    format!("{SAVE_CURSOR}{RESET_SCROLL_REGION}{to_last_row}{ERASE_ROW}{RESTORE_CURSOR}")
-}
-
-/// Returns the escape sequence that moves the cursor to the beginning of a row. Rows count from 1.
-fn move_to_row(row: u16) -> String {
-    format!("\x1b[{row};1H")
+    let to_last_row = MoveTo(0, size.rows - 1);
+    format!("{SavePosition}{RESET_SCROLL_REGION}{to_last_row}{ERASE_ROW}{RestorePosition}")
 }
 
 /// Returns the size of the terminal, or `None` if it has none or is too small to spare a row.
@@ -122,49 +118,14 @@ fn size() -> Option<Size> {
 
 /// Returns whether a process is in the foreground of its terminal, or `None` if the system does not tell.
 fn is_in_foreground(process: u32) -> Option<bool> {
-    let status = std::fs::read_to_string(format!("/proc/{process}/stat")).ok()?;
-    match terminal_of(&status)? {
-        Terminal::Own { is_in_foreground } => Some(is_in_foreground),
-        // If `container_init` has put this process into a session of its own, its parent is the one on the terminal.
-        Terminal::None { parent } if process == id() => is_in_foreground(parent),
-        Terminal::None { .. } => None,
+    let stat = Stat::from_file(format!("/proc/{process}/stat")).ok()?;
+    if stat.tty_nr != 0 {
+        return Some(stat.tpgid == stat.pgrp);
     }
-}
 
-/// Whether a process has a controlling terminal.
-#[derive(Debug, PartialEq, Eq)]
-enum Terminal {
-    Own { is_in_foreground: bool },
-    None { parent: u32 },
-}
-
-/// Parses the content of `/proc/PID/stat`.
-fn terminal_of(status: &str) -> Option<Terminal> {
-    // The name of the program, in parentheses, may have any characters.
-    let (_, after_name) = status.rsplit_once(") ")?;
-    let mut fields = after_name.split(' ');
-    let _state = fields.next()?;
-    let parent = fields.next()?;
-    let process_group = fields.next()?;
-    let _session = fields.next()?;
-    let device = fields.next()?;
-    let foreground_group = fields.next()?;
-
-    if device == "0" {
-        return Some(Terminal::None { parent: parent.parse().ok()? });
+    // If `container_init` has put this process into a session of its own, its parent is the one on the terminal.
+    if process == id() {
+        return is_in_foreground(stat.ppid.cast_unsigned());
     }
-    Some(Terminal::Own { is_in_foreground: foreground_group == process_group })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_system_tells_who_has_the_terminal() {
-        let of = |fields| terminal_of(&format!("7 (a) b) S {fields} 0 0")).unwrap();
-        assert_eq!(of("5 7 5 34816 7"), Terminal::Own { is_in_foreground: true });
-        assert_eq!(of("5 7 5 34816 5"), Terminal::Own { is_in_foreground: false });
-        assert_eq!(of("5 7 7 0 -1"), Terminal::None { parent: 5 });
-    }
+    None
 }

@@ -207,12 +207,14 @@ impl Signals {
 /// signal, or if that cannot be found out.
 #[cfg(unix)]
 pub(crate) fn handles_hangup() -> bool {
+    use procfs_core::{FromRead, process::Status};
+
+    // The lowest bit stands for signal 1.
     const HANGUP_BIT: u64 = 1;
 
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    match ignored_signals(&status) {
-        Some(ignored) => ignored & HANGUP_BIT == 0,
-        None => dies_of_hangup(std::process::Command::new("/bin/sh")),
+    match Status::from_file("/proc/self/status") {
+        Ok(status) => status.sigign & HANGUP_BIT == 0,
+        Err(_) => dies_of_hangup(std::process::Command::new("/bin/sh")),
     }
 }
 
@@ -227,13 +229,6 @@ fn dies_of_hangup(mut shell: std::process::Command) -> bool {
     shell.args(["-c", "kill -s HUP $$"]).env_clear();
     let ended = shell.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).status();
     ended.is_ok_and(|status| status.signal() == Some(rustix::process::Signal::HUP.as_raw()))
-}
-
-/// Reads from `/proc/self/status` which signals the process ignores. The lowest bit stands for signal 1, SIGHUP.
-#[cfg(unix)]
-fn ignored_signals(status: &str) -> Option<u64> {
-    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"))?;
-    u64::from_str_radix(mask.trim(), 16).ok()
 }
 
 /// The events of the console that stop a command.
