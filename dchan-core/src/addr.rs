@@ -9,7 +9,10 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use crate::base::secrets;
+use crate::{
+    base::secrets,
+    text::{quoted, shortened},
+};
 
 /// The network address of a node: `host:port`, without a scheme.
 ///
@@ -107,7 +110,7 @@ fn is_valid_port(port: &str) -> bool {
 
 /// The error returned when a string is not a valid [`Addr`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{text:?} is not an address: expected host:port, {reason}")]
+#[error("{} is not an address: expected host:port, {reason}", quoted(.text))]
 pub struct AddrError {
     text: String,
     reason: &'static str,
@@ -116,7 +119,7 @@ pub struct AddrError {
 impl AddrError {
     fn new(text: &str, reason: &'static str) -> Self {
         // The text may be a secret that was given by mistake, or a long one from a peer.
-        let text = secrets::shown(text).chars().take(Addr::MAX).collect();
+        let text = shortened(secrets::shown(text), Addr::MAX);
         Self { text, reason }
     }
 }

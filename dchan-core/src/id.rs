@@ -4,7 +4,7 @@ use std::{cell::RefCell, fmt, num::ParseIntError, str::FromStr, sync::Arc};
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
-use crate::text::printable;
+use crate::text::{TextForm, escape, quoted};
 
 /// Defines an id that wraps an integer, is serialized as that integer, and is displayed in the given format.
 macro_rules! number {
@@ -359,7 +359,7 @@ pub enum NamespaceError {
         len: usize,
     },
     /// The name contains a character that is reserved for patterns.
-    #[error("the name {name:?} contains {found:?}, which is reserved")]
+    #[error("the name {} contains {found:?}, which is reserved", quoted(.name))]
     Reserved {
         /// The invalid name.
         name: String,
@@ -450,18 +450,18 @@ impl From<Namespace> for String {
     }
 }
 
-/// Control characters are escaped. [`Namespace::as_str`] returns the name as it is.
+/// Invisible characters, such as controls, are escaped. [`Namespace::as_str`] returns the name as it is.
 impl fmt::Display for Namespace {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // Internal names are displayed without their prefix, which is a control character.
         let name = self.0.strip_prefix(Self::INTERNAL).unwrap_or(&self.0);
-        f.write_str(&printable(name))
+        f.write_str(&escape(name, TextForm::Line))
     }
 }
 
 impl fmt::Debug for Namespace {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Debug::fmt(&self.0, f)
+        f.write_str(&quoted(&self.0))
     }
 }
 

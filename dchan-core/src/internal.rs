@@ -12,7 +12,10 @@ pub use crate::{
     inline_polled::{InlinePolled, Schedule},
     pattern::{ANY_PART, ANY_REST, check_pattern, check_subject, check_topic, intersection},
     peers::PROXIED_TAG,
-    text::{escaped, is_invisible, is_unprintable},
+    text::{
+        TextForm, counted, escape, escape_json, floor_grapheme_boundary, is_invisible, plural,
+        quoted, shell_quoted, shortened,
+    },
 };
 // The interface between a node and the durable queues, which store jobs until they are done.
 pub use crate::{

@@ -11,7 +11,10 @@ use std::{
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::{base::secrets::without_quoted_value, text::is_unprintable};
+use crate::{
+    base::secrets::without_quoted_value,
+    text::{TextForm, escape, shortened},
+};
 
 /// The target of the lines about a worker's failures. `dchan work` turns it off, because it has lines of its own.
 pub(crate) const WORKER_TARGET: &str = "dchan::worker";
@@ -150,14 +153,8 @@ impl fmt::Display for ErrorChain<'_> {
             source = error.source();
         }
 
-        for char in without_quoted_value(&text).chars().take(Self::MAX_CHARS) {
-            if is_unprintable(char) {
-                write!(f, "{}", char.escape_default())?;
-            } else {
-                f.write_char(char)?;
-            }
-        }
-        Ok(())
+        let text = shortened(&without_quoted_value(&text), Self::MAX_CHARS);
+        f.write_str(&escape(&text, TextForm::Line))
     }
 }
 
@@ -187,7 +184,8 @@ mod tests {
         let said = ErrorChain(&error).to_string();
         assert_eq!(said, "dial a:1: refused: no\\n2026 ERROR \\u{1b}[2J");
         let long = TransportError::new(ErrorKind::Broken, "dial", &at).because("x".repeat(10_000));
-        assert_eq!(ErrorChain(&long).to_string().len(), ErrorChain::MAX_CHARS);
+        let said = ErrorChain(&long).to_string();
+        assert_eq!(said.strip_suffix('…').unwrap().len(), ErrorChain::MAX_CHARS);
     }
 
     const MINUTE: Duration = Duration::from_secs(60);

@@ -1,6 +1,6 @@
 //! The syntax of subjects and topics, and of the patterns that match them. All consist of *parts* between dots.
 
-use crate::Namespace;
+use crate::{Namespace, text::quoted};
 
 /// The part of a pattern that stands for any one part.
 pub const ANY_PART: &str = "*";
@@ -33,8 +33,10 @@ pub fn check_pattern(pattern: &str) -> Result<(), String> {
         };
         if !is_valid {
             return Err(format!(
-                "the pattern {pattern:?} has the part {part:?}: expected a name, `*` for one whole part, or a final `>` \
-                 for one or more"
+                "the pattern {} has the part {}: expected a name, `*` for one whole part, or a final `>` \
+                 for one or more",
+                quoted(pattern),
+                quoted(part)
             ));
         }
     }
@@ -71,7 +73,10 @@ pub(crate) fn has_wildcard(text: &str) -> bool {
 fn check_name(kind: &str, name: &str) -> Result<(), String> {
     check_parts(kind, name)?;
     if has_wildcard(name) {
-        return Err(format!("the {kind} {name:?} has `*` or `>`, which only patterns may have"));
+        return Err(format!(
+            "the {kind} {} has `*` or `>`, which only patterns may have",
+            quoted(name)
+        ));
     }
     Ok(())
 }
@@ -84,11 +89,12 @@ fn check_parts(kind: &str, text: &str) -> Result<(), String> {
     }
     // Commands get the topic in their environment, which cannot hold every character.
     if text.contains(char::is_control) {
-        return Err(format!("the {kind} {text:?} has a control character"));
+        return Err(format!("the {kind} {} has a control character", quoted(text)));
     }
     if text.split('.').any(str::is_empty) {
         return Err(format!(
-            "the {kind} {text:?} has an empty part: expected names between dots, as in \"order.placed\""
+            "the {kind} {} has an empty part: expected names between dots, as in \"order.placed\"",
+            quoted(text)
         ));
     }
     Ok(())

@@ -1,90 +1,207 @@
-//! Escapes texts that users or peers have chosen, so that they are safe to show.
+//! How texts are shown to people: escaped, quoted, shortened and counted.
 
 use std::{borrow::Cow, fmt};
 
-/// Escapes the characters of a text that would control a terminal or break a line of a log.
-pub(crate) fn printable(text: &str) -> Cow<'_, str> {
-    if !text.contains(is_unprintable) {
+use unicode_segmentation::UnicodeSegmentation;
+
+/// The longest grapheme cluster that a cut keeps whole, in bytes. Any emoji is shorter, but marks can pile up without end.
+const MAX_GRAPHEME_BYTES: usize = 64;
+
+/// Returns whether a character is escaped wherever a text is shown. `texts.js` of the dashboard has the same set.
+///
+/// Combining marks, joiners, variation selectors and tags are not, because scripts and emoji are written with them.
+pub fn is_invisible(char: char) -> bool {
+    match char {
+        // These command a terminal, or break a line.
+        '\0'..='\u{1f}' | '\u{7f}'..='\u{9f}' | '\u{2028}' | '\u{2029}' => true,
+        // These change the direction of a text.
+        '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}' => {
+            true
+        }
+        // These leave no trace, so that two different texts would look alike.
+        '\u{ad}' | '\u{200b}' | '\u{2060}'..='\u{2064}' | '\u{206a}'..='\u{206f}' => true,
+        '\u{115f}' | '\u{1160}' | '\u{3164}' | '\u{feff}' | '\u{ffa0}' => true,
+        '\u{fff9}'..='\u{fffb}' => true,
+        _ => false,
+    }
+}
+
+/// The form in which [`escape`] writes a text.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TextForm {
+    /// On one line, with escapes such as `\n` and `\u{1b}`.
+    Line,
+    /// Like `Line`, but line breaks and tabs stay.
+    Lines,
+    /// Like `Line`, and each backslash is doubled, so that a program can restore the text.
+    Reversible,
+    /// The text is JSON, and keeps its value. Escapes have the form `\u001b`.
+    Json,
+}
+
+impl TextForm {
+    fn escapes(self, char: char) -> bool {
+        match (self, char) {
+            (Self::Lines, '\n' | '\t') => false,
+            (Self::Reversible, '\\') => true,
+            // JSON has these only between its tokens.
+            (Self::Json, '\n' | '\r' | '\t') => false,
+            _ => is_invisible(char),
+        }
+    }
+}
+
+/// Escapes the [invisible](is_invisible) characters of a text.
+pub fn escape(text: &str, form: TextForm) -> Cow<'_, str> {
+    if !text.contains(|char| form.escapes(char)) {
         return text.into();
     }
 
     let mut escaped = String::with_capacity(text.len());
     for char in text.chars() {
-        if is_unprintable(char) {
-            escaped.extend(char.escape_default());
-        } else {
+        if !form.escapes(char) {
             escaped.push(char);
+        } else if form == TextForm::Json {
+            // No invisible character needs more than four digits.
+            escaped += &format!("\\u{:04x}", u32::from(char));
+        } else if char == '\0' {
+            escaped += "\\0";
+        } else {
+            escaped.extend(char.escape_default());
         }
     }
     escaped.into()
 }
 
-/// Returns whether this is a control character, a separator of lines or paragraphs, or a character that marks, embeds,
-/// overrides or isolates the direction of text.
-pub fn is_unprintable(char: char) -> bool {
-    let is_mark = matches!(char, '\u{61c}' | '\u{200e}' | '\u{200f}');
-    is_mark
-        || char.is_control()
-        || matches!(char, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+/// Like [`escape`] with [`TextForm::Json`], and faster. The JSON must be valid.
+pub fn escape_json(json: String) -> String {
+    // Within ASCII, JSON has escaped all other invisible characters itself.
+    if json.is_ascii() && !json.contains('\x7f') {
+        return json;
+    }
+    escape(&json, TextForm::Json).into_owned()
 }
 
-/// Returns whether a character is [unprintable](is_unprintable), or leaves no visible trace, so that two different texts
-/// could look alike. Combining marks are visible: many scripts write their vowels with them.
-pub fn is_invisible(char: char) -> bool {
-    let is_other_space = char.is_whitespace() && char != ' ';
-    let is_filler = matches!(char, '\u{115f}' | '\u{1160}' | '\u{3164}' | '\u{ffa0}');
-    let is_private = matches!(char, '\u{e000}'..='\u{f8ff}' | '\u{f0000}'..);
-    let is_format = matches!(
-        char,
-        '\u{ad}'
-            | '\u{180e}'
-            | '\u{200b}'..='\u{200d}'
-            | '\u{2060}'..='\u{206f}'
-            | '\u{feff}'
-            | '\u{fff9}'..='\u{fffb}'
-            | '\u{13430}'..='\u{1343f}'
-            | '\u{1bca0}'..='\u{1bca3}'
-            | '\u{1d173}'..='\u{1d17a}'
-            | '\u{e0000}'..='\u{e007f}'
-    );
-    is_unprintable(char) || is_other_space || is_filler || is_private || is_format
+/// Returns a text in double quotes. Use it in place of `{:?}`, which also escapes the vowels of Hindi and parts of emoji.
+pub fn quoted(text: impl fmt::Display) -> String {
+    let inside = escape(&text.to_string(), TextForm::Reversible).replace('"', "\\\"");
+    format!("\"{inside}\"")
 }
 
-/// Escapes [invisible](is_invisible) characters, quotes and backslashes. Unlike `str::escape_debug`, it leaves a combining
-/// mark on its letter.
-pub fn escaped(text: &str) -> impl fmt::Display {
-    fmt::from_fn(move |f| {
-        for (at, char) in text.char_indices() {
-            // A mark at the start would combine with what is written before the text.
-            if at == 0 || char.is_ascii() || is_invisible(char) {
-                write!(f, "{}", char.escape_debug())?;
-            } else {
-                write!(f, "{char}")?;
-            }
-        }
-        Ok(())
-    })
+/// Returns a text as one word of a POSIX shell, with quotes only if it needs them.
+pub fn shell_quoted(text: &str) -> String {
+    let is_plain = text.chars().all(|char| char.is_alphanumeric() || "-_./:".contains(char));
+    if is_plain && !text.is_empty() {
+        return text.into();
+    }
+
+    format!("'{}'", text.replace('\'', r#"'"'"'"#))
+}
+
+/// Returns a text as it is or, if it has more than `max_chars` characters, at most that many of them and `…`.
+pub fn shortened(text: &str, max_chars: usize) -> String {
+    match text.char_indices().nth(max_chars) {
+        Some((end, _)) => format!("{}…", &text[..floor_grapheme_boundary(text, end)]),
+        None => text.into(),
+    }
+}
+
+/// Like `str::floor_char_boundary`, and does not part a letter from its marks, or split an emoji.
+pub fn floor_grapheme_boundary(text: &str, index: usize) -> usize {
+    if index >= text.len() {
+        return text.len();
+    }
+
+    let through_index = &text[..text.ceil_char_boundary(index + 1)];
+    match through_index.grapheme_indices(true).next_back() {
+        Some((start, _)) if index - start <= MAX_GRAPHEME_BYTES => start,
+        _ => text.floor_char_boundary(index),
+    }
+}
+
+/// Returns a number with its noun: `1 job`, `1234 jobs`.
+pub fn counted(number: u64, noun: &str) -> String {
+    format!("{number} {}", plural(number, noun))
+}
+
+/// Returns a singular noun in the form that a number needs: `job` or `jobs`, `batch` or `batches`.
+pub fn plural(number: u64, noun: &str) -> String {
+    match number {
+        1 => noun.into(),
+        _ if noun.ends_with("ch") => format!("{noun}es"),
+        _ => format!("{noun}s"),
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    const FORMS: [TextForm; 4] =
+        [TextForm::Line, TextForm::Lines, TextForm::Reversible, TextForm::Json];
+    const FAMILY: &str = "👩\u{200d}👩\u{200d}👧";
+    const SCOTLAND: &str = "🏴\u{e0067}\u{e0062}\u{e0073}\u{e0063}\u{e0074}\u{e007f}";
+
     #[test]
-    fn combining_marks_stay_on_their_letters() {
-        for text in ["e\u{301}", "हिंदी", "ที่อยู่", "שָׁלוֹם", "❤\u{fe0f}"]
-        {
-            assert_eq!(escaped(text).to_string(), text);
+    fn scripts_and_emoji_stay_as_they_are() {
+        let scripts = ["हिंदी", "ที่อยู่", "שָׁלוֹם", "می\u{200c}خواهم", "e\u{301}\u{a0}!", "東\u{3000}京"];
+        let emoji = ["❤\u{fe0f}", "1\u{fe0f}\u{20e3}", FAMILY, SCOTLAND];
+        for text in scripts.into_iter().chain(emoji) {
+            assert_eq!(FORMS.map(|form| escape(text, form)), [text; 4]);
+            assert_eq!(quoted(text), format!("\"{text}\""));
         }
-        assert_eq!(escaped("\u{301}e").to_string(), "\\u{301}e");
     }
 
     #[test]
-    fn all_that_is_invisible_is_escaped() {
-        for char in ('\0'..=char::MAX).filter(|char| is_invisible(*char)) {
-            let text = escaped(&format!("a{char}")).to_string();
-            assert!(text.starts_with("a\\") && text.is_ascii(), "{char:?}");
+    fn each_form_escapes_all_that_is_invisible() {
+        for char in '\0'..=char::MAX {
+            assert!(is_invisible(char) || !char.is_control(), "{char:?}");
+            if !is_invisible(char) || matches!(char, '\n' | '\r' | '\t') {
+                continue;
+            }
+
+            let text = char.to_string();
+            let [line, lines, reversible, json] = FORMS.map(|form| escape(&text, form));
+            assert!(line.starts_with('\\') && line.bytes().all(|byte| byte.is_ascii_graphic()));
+            assert_eq!([&lines, &reversible], [&line; 2]);
+            assert_eq!(json.len(), r"\u0000".len(), "{json}");
         }
-        assert_eq!(escaped("a\u{200b}\u{a0}\u{202e}").to_string(), r"a\u{200b}\u{a0}\u{202e}");
+    }
+
+    #[test]
+    fn the_forms_differ_in_line_breaks_backslashes_and_notation() {
+        let text = "\"\\\n\0\u{202e}";
+        let expected = [
+            r#""\\n\0\u{202e}"#,
+            "\"\\\n\\0\\u{202e}",
+            r#""\\\n\0\u{202e}"#,
+            "\"\\\n\\u0000\\u202e",
+        ];
+        assert_eq!(FORMS.map(|form| escape(text, form)), expected);
+        assert_eq!(quoted(text), format!("{text:?}"));
+    }
+
+    #[test]
+    fn a_cut_splits_no_letter_and_no_emoji() {
+        for unit in ["हिं", "e\u{301}", "🇮🇳", "❤\u{fe0f}", FAMILY, SCOTLAND] {
+            let text = unit.repeat(3);
+            let chars = unit.chars().count();
+            for max_chars in 0..3 * chars {
+                assert_eq!(shortened(&text, max_chars), unit.repeat(max_chars / chars) + "…");
+            }
+            assert_eq!(shortened(&text, 3 * chars), text);
+        }
+    }
+
+    #[test]
+    fn a_pile_of_marks_is_cut_too() {
+        let pile = format!("e{}", "\u{301}".repeat(1000));
+        assert_eq!(shortened(&pile, 80).chars().count(), 81);
+    }
+
+    #[test]
+    fn only_one_is_singular() {
+        let counts = [counted(0, "job"), counted(1, "batch"), counted(2, "batch")];
+        assert_eq!(counts, ["0 jobs", "1 batch", "2 batches"]);
     }
 }

@@ -1,6 +1,9 @@
 //! Why a node has failed to start.
 
-use dchan_core::{Addr, AddrError, ConfigError};
+use dchan_core::{
+    Addr, AddrError, ConfigError,
+    internal::{quoted, shell_quoted},
+};
 
 /// The error returned when a node fails to start. No part of the node keeps running.
 #[derive(Debug, thiserror::Error)]
@@ -42,9 +45,11 @@ pub enum StartError {
     },
     /// The node's certificate is for any host of another cluster, so all peers would refuse the node.
     #[error(
-        "the certificate is for the cluster {}, and this node is in the cluster {cluster:?}: correct the name of the \
-         cluster, or make a certificate with `dchan certs issue --any-host --cluster {cluster:?}`",
-        certified.join(", ")
+        "the certificate is for the cluster {}, and this node is in the cluster {}: correct the name of the \
+         cluster, or make a certificate with `dchan certs issue --any-host --cluster {}`",
+        certified.join(", "),
+        quoted(.cluster),
+        shell_quoted(.cluster)
     )]
     CertificateCluster {
         /// The clusters for which the certificate is valid, percent-encoded.

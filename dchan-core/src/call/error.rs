@@ -6,6 +6,7 @@ use crate::{
     NodeId,
     lane::EncodeFault,
     router::{Choice, Outgoing, Unassigned},
+    text::quoted,
 };
 
 /// The error returned when a call produces no answer.
@@ -16,13 +17,13 @@ use crate::{
 #[non_exhaustive]
 pub enum CallError {
     /// The service had no server for [`Times::suspect`](crate::Times::suspect) (750 ms by default).
-    #[error("no server of {name:?}")]
+    #[error("no server of {}", quoted(.name))]
     NoServer {
         /// The name of the service. The tags of [`only`](crate::OpenClient::only) follow it, as in `prices (tag zone=a)`.
         name: String,
     },
     /// No server accepted the request before the call timed out. All servers were busy or unreachable.
-    #[error("all servers of {name:?} were busy or out of reach for {within:?}")]
+    #[error("all servers of {} were busy or out of reach for {within:?}", quoted(.name))]
     Busy {
         /// The name of the service, with the tags of [`only`](crate::OpenClient::only) as in [`NoServer`](Self::NoServer).
         name: String,
@@ -237,12 +238,12 @@ impl<Resp> std::error::Error for QuorumError<Resp> {}
 /// Why a quorum fails before any server is asked.
 #[derive(Clone, Debug, thiserror::Error)]
 pub(super) enum InvalidQuorum {
-    #[error("this node knows of no server of {name:?}")]
+    #[error("this node knows of no server of {}", quoted(.name))]
     NoServer { name: String },
     /// Among more servers than the quorum was computed for, two quorums may not overlap.
     #[error("this node knows of more servers ({known}) than `out_of({max_servers})` allows")]
     TooManyServers { known: usize, max_servers: usize },
-    #[error("a quorum of {name:?} needs {needed} servers, but this node knows of only {known}")]
+    #[error("a quorum of {} needs {needed} servers, but this node knows of only {known}", quoted(.name))]
     TooFewServers { name: String, known: usize, needed: usize },
     #[error("`at_least(0)` is no quorum: expected 1 or more")]
     Empty,

@@ -9,7 +9,7 @@ use imbl::OrdMap;
 use parking_lot::Mutex;
 
 use super::{Inner, Node};
-use crate::{Change, NodeEntry, NodeId, View, timers::in_runtime};
+use crate::{Change, NodeEntry, NodeId, View, text::quoted, timers::in_runtime};
 
 /// The key prefix that is reserved for tags that nodes set themselves.
 const RESERVED_PREFIX: &str = "dchan.";
@@ -25,7 +25,7 @@ const MAX_TOTAL_LEN: usize = 16 << 10;
 #[non_exhaustive]
 pub enum TagError {
     /// The key of a tag is not valid.
-    #[error("the key of tag {key:?} {fault}")]
+    #[error("the key of tag {} {fault}", quoted(.key))]
     Key {
         /// The invalid key.
         key: String,

@@ -8,7 +8,7 @@ use x509_parser::{
 };
 
 use super::AuthorityError;
-use crate::{Expiries, Expiry};
+use crate::{Expiries, Expiry, text::shortened};
 
 /// The maximum number of characters of a certificate's subject that an error shows.
 const MAX_SUBJECT_CHARS: usize = 200;
@@ -27,7 +27,7 @@ impl Validity {
             return Err(AuthorityError::Unreadable);
         };
         if !parsed.is_ca() {
-            let subject = parsed.subject().to_string().chars().take(MAX_SUBJECT_CHARS).collect();
+            let subject = shortened(&parsed.subject().to_string(), MAX_SUBJECT_CHARS);
             return Err(AuthorityError::NotAnAuthority { subject });
         }
 

@@ -15,7 +15,8 @@ use super::{
     Counted, Heartbeat, LateDone, Report, ReportAck, Skipped, TreeNote, WireError, encode,
 };
 use crate::{
-    Addr, Boot, Breach, ClusterId, Incarnation, LaneId, NodeId, Version, text::is_unprintable,
+    Addr, Boot, Breach, ClusterId, Incarnation, LaneId, NodeId, Version,
+    text::{TextForm, escape, shortened},
 };
 
 /// The most characters of a text from a peer that are shown.
@@ -112,11 +113,11 @@ pub(crate) struct Hello {
 pub(crate) enum Refusal {
     #[error("protocol version: {theirs} there, {ours} here")]
     Version { ours: u16, theirs: u16 },
-    #[error("cluster name: {theirs:?} there, {ours:?} here")]
+    #[error("cluster name: \"{}\" there, \"{}\" here", shown(.theirs), shown(.ours))]
     ClusterName { ours: String, theirs: String },
     #[error("{}: {theirs} there, {ours} here", crate::base::OTHER_CLUSTER)]
     Cluster { ours: ClusterId, theirs: ClusterId },
-    #[error("transport: {theirs:?} there, {ours:?} here")]
+    #[error("transport: \"{}\" there, \"{}\" here", shown(.theirs), shown(.ours))]
     Transport { ours: String, theirs: String },
     #[error("the address leads to this node itself")]
     Oneself,
@@ -216,18 +217,9 @@ fn describe_names(names: &[String], host: &str) -> String {
     format!("the certificate is for {}, and its node advertises {host}", names.join(", "))
 }
 
-/// Makes text from a peer safe for a log line: at most [`MAX_SHOWN_CHARS`] characters, all of them printable.
+/// Makes text from a peer safe for a log line: escaped, and cut after [`MAX_SHOWN_CHARS`] characters.
 pub(crate) fn shown(text: &str) -> String {
-    text.chars()
-        .take(MAX_SHOWN_CHARS)
-        .map(|c| {
-            if is_unprintable(c) {
-                char::REPLACEMENT_CHARACTER
-            } else {
-                c
-            }
-        })
-        .collect()
+    shortened(&escape(text, TextForm::Line), MAX_SHOWN_CHARS)
 }
 
 impl Hello {

@@ -15,6 +15,7 @@ use dchan_core::{
         files::{self as durable, DirLock, LockError},
         fs,
         owner::other_owner,
+        quoted, shortened,
     },
 };
 use parking_lot::Mutex;
@@ -249,7 +250,7 @@ fn check_format(dir: &Path, is_new: bool) -> Result<(), DataDirError> {
         }
         Ok(DataDir::FORMAT) => Ok(()),
         _ => {
-            let reason = format!("expected a version number, found {:?}", excerpt(&text));
+            let reason = format!("expected a version number, found {}", excerpt(&text));
             Err(DataDirError::damaged(&path, reason))
         }
     }
@@ -280,7 +281,7 @@ fn read_identity(dir: &Path) -> Result<Option<(NodeId, Incarnation)>, DataDirErr
 
     let Some(identity) = parse_identity(&text) else {
         let reason = format!(
-            "expected a node id, an incarnation and their checksum, found {:?}",
+            "expected a node id, an incarnation and their checksum, found {}",
             excerpt(&text)
         );
         return Err(DataDirError::damaged(&path, reason));
@@ -328,9 +329,9 @@ fn replace(path: &Path, text: &str) -> Result<(), DataDirError> {
     durable::replace(path, text.as_bytes()).map_err(DataDirError::io(path))
 }
 
-/// The beginning of a text, short enough for an error.
+/// The beginning of a text in quotes, short enough for an error.
 fn excerpt(text: &str) -> String {
-    text.chars().take(EXCERPT_CHARS).collect()
+    quoted(shortened(text, EXCERPT_CHARS))
 }
 
 #[cfg(test)]

@@ -8,6 +8,7 @@ use std::{
 
 use anyhow::anyhow;
 use dchan::{Backup, BackupError, BackupSummary, Node, QueueError};
+use dchan_core::internal::counted;
 use dchan_jobs::internal::{check_backup, copy_backup};
 use tempfile::TempPath;
 use tokio::task::spawn_blocking;
@@ -21,7 +22,6 @@ use crate::{
     node::{shut_down, start_viewer},
     output::{stdout, warn_if_stdout_is_public, write_to_stdout},
     pipe::Blocking,
-    plural::count,
     progress::Progress,
     stderr,
     stop::Stop,
@@ -112,7 +112,7 @@ pub(crate) async fn restore(args: RestoreArgs, stop: Stop) -> Result<Exit, Failu
 async fn resume(node: &Node) -> Result<String, Failure> {
     match node.resume_restored().await.map_err(change_failure)? {
         0 => Err(Failure::new(Exit::Incomplete, anyhow!("no restore waits to be resumed"))),
-        queues => Ok(format!("resumed the restore of {}\n", count(queues as u64, "queue"))),
+        queues => Ok(format!("resumed the restore of {}\n", counted(queues as u64, "queue"))),
     }
 }
 
@@ -212,11 +212,11 @@ fn file_failure(error: BackupError, name: &Path) -> Failure {
 }
 
 fn describe(summary: &BackupSummary) -> String {
-    let mut contents = vec![count(summary.jobs, "job"), count(summary.schedules, "schedule")];
+    let mut contents = vec![counted(summary.jobs, "job"), counted(summary.schedules, "schedule")];
 
     // Scripts read this line, so it stays the same for a cluster without topics and batches.
     if summary.subscriptions > 0 {
-        contents.push(count(summary.subscriptions, "subscription"));
+        contents.push(counted(summary.subscriptions, "subscription"));
     }
     match summary.batches {
         0 => {}
@@ -226,9 +226,9 @@ fn describe(summary: &BackupSummary) -> String {
 
     format!(
         "{} with {} and {}, as of {}",
-        count(summary.queues, "queue"),
+        counted(summary.queues, "queue"),
         contents.join(", "),
-        count(summary.remembered, "remembered id"),
+        counted(summary.remembered, "remembered id"),
         rfc_3339(summary.taken_at).unwrap_or("a time after the year 9999".into()),
     )
 }

@@ -7,6 +7,7 @@ use std::{
 
 use anyhow::anyhow;
 use dchan::{BatchCounts, JobId, Node, QueueError, internal};
+use dchan_core::internal::counted;
 use tokio::time::sleep;
 use tracing::{info, warn};
 
@@ -115,8 +116,7 @@ async fn forget(node: &Node, id: Option<JobId>, stop: &Stop) -> Result<(), Failu
 
     let forgotten = internal::queue_client(node).forget_batches().await;
     let count = forgotten.map_err(|error| change_failure(error.into()))?;
-    let noun = if count == 1 { "batch" } else { "batches" };
-    write_to_stdout(format!("{count} {noun} forgotten\n"), stop).await
+    write_to_stdout(format!("{} forgotten\n", counted(count as u64, "batch")), stop).await
 }
 
 fn describe(id: JobId, counts: &BatchCounts) -> String {

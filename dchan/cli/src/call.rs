@@ -5,6 +5,7 @@ use std::time::Duration;
 use anyhow::anyhow;
 use bytes::Bytes;
 use dchan::{CallError, Client, Namespace, Node, NodeId};
+use dchan_core::internal::counted;
 use dchan_report::internal::{JsonAnswer, WithTextForms};
 use futures::StreamExt;
 use serde::de::DeserializeOwned;
@@ -182,9 +183,8 @@ async fn call_all<A: IntoAnswer>(
     let mut exit = Exit::Done;
     let mut pending = answers.servers();
     loop {
-        let next = report_while_waiting(answers.next(), || match pending {
-            1 => "waits for 1 answer".into(),
-            count => format!("waits for {count} answers"),
+        let next = report_while_waiting(answers.next(), || {
+            format!("waits for {}", counted(pending as u64, "answer"))
         });
         let Some((from, answer)) = stop.interrupt(next, LATE_STOP).await? else {
             break;

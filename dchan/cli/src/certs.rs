@@ -12,6 +12,7 @@ use dchan::{
     core::internal::files::create_dir,
     tls::{Authority, AuthorityError, Tls},
 };
+use dchan_core::internal::{quoted, shell_quoted};
 
 use crate::{
     args::{CertsCommand, DEFAULT_CLUSTER, cluster_name, variable},
@@ -124,17 +125,18 @@ fn issue_identity(cluster: &str, lifetime: Option<Duration>, dir: &Path) -> anyh
     let option = if cluster == DEFAULT_CLUSTER {
         String::new()
     } else {
-        format!(" --cluster {cluster:?}")
+        format!(" --cluster {}", shell_quoted(cluster))
     };
     Ok(format!(
-        "{path}  the identity of the cluster {cluster:?}, good for {lifetime}: its holder can act as any node, so keep it \
+        "{path}  the identity of the cluster {cluster}, good for {lifetime}: its holder can act as any node, so keep it \
          secret\n\
          \n\
          Next, copy it to each machine, and start the founders with\n  \
          dchan node --identity {name}{option} --peers HOST:7001,HOST:7001,HOST:7001 --data DIR\n\
          To renew it, move it away, issue it again, and replace the file of each node: it reads it again without a \
          restart.\n",
-        path = path.display()
+        path = path.display(),
+        cluster = quoted(cluster)
     ))
 }
 
@@ -155,12 +157,13 @@ fn issue_for_viewer(cluster: &str, dir: &Path) -> anyhow::Result<String> {
     let key = files.key.display();
     let ca = authority_files.certificate.display();
     Ok(format!(
-        "{certificate}  a certificate for a viewer of the cluster {cluster:?}, good for {lifetime}\n\
+        "{certificate}  a certificate for a viewer of the cluster {cluster}, good for {lifetime}\n\
          {key}  its key: its holder sees all jobs in the dashboard, and can change nothing\n\
          \n\
          Next, join both in one file, and import that and {ca} into the browser:\n  \
          openssl pkcs12 -export -in {certificate} -inkey {key} -out {bundle}\n",
-        bundle = dir.join(format!("{stem}.p12")).display()
+        bundle = dir.join(format!("{stem}.p12")).display(),
+        cluster = quoted(cluster)
     ))
 }
 

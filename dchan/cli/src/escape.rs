@@ -2,10 +2,10 @@
 
 use std::fmt;
 
-use dchan::core::internal::{escaped, is_unprintable};
+use dchan_core::internal::{TextForm, escape, escape_json, floor_grapheme_boundary};
 use serde::Serialize;
 
-/// Shows a text in quotes, on one line and without control characters.
+/// Shows a text in quotes, on one line, with its invisible characters and its backslashes escaped.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Quoted<'a>(pub(crate) &'a str);
 
@@ -15,37 +15,23 @@ impl fmt::Display for Quoted<'_> {
     }
 }
 
-/// Shows a text on one line and without control characters.
+/// Shows a text on one line, with its invisible characters and its backslashes escaped.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Escaped<'a>(pub(crate) &'a str);
 
 impl fmt::Display for Escaped<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // `escaped` also escapes quotes, which should stay as they are, so it gets only the text between them.
-        let is_quote = |char| matches!(char, '\'' | '"');
-        for part in self.0.split_inclusive(is_quote) {
-            let text = part.trim_end_matches(is_quote);
-            let quote = &part[text.len()..];
-            write!(f, "{}{quote}", escaped(text))?;
-        }
-        Ok(())
+        f.write_str(&escape(self.0, TextForm::Reversible))
     }
 }
 
-/// Shows a text with its line breaks, and without other characters that command a terminal or reorder a text.
+/// Shows a text with its line breaks, and with its other invisible characters escaped.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Lines<'a>(pub(crate) &'a str);
 
 impl fmt::Display for Lines<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for char in self.0.chars() {
-            match char {
-                '\n' | '\t' => write!(f, "{char}")?,
-                _ if is_unprintable(char) => write!(f, "{}", char.escape_debug())?,
-                _ => write!(f, "{char}")?,
-            }
-        }
-        Ok(())
+        f.write_str(&escape(self.0, TextForm::Lines))
     }
 }
 
@@ -77,14 +63,18 @@ impl fmt::Display for Excerpt<'_> {
             return write!(f, "'{}'", EscapedBytes(self.0));
         }
 
-        // An error without a length means that the cut has split a character, which is then left out.
-        let mut part = &self.0[..MAX_BYTES];
-        if let Err(error) = str::from_utf8(part)
-            && error.error_len().is_none()
-        {
-            part = &part[..error.valid_up_to()];
+        // Whether a letter or an emoji goes on shows only in the next character.
+        let start = &self.0[..self.0.len().min(MAX_BYTES + char::MAX_LEN_UTF8)];
+        let mut end = 0;
+        for part in start.utf8_chunks() {
+            let room = MAX_BYTES - end;
+            if part.valid().len() > room {
+                end += floor_grapheme_boundary(part.valid(), room);
+                break;
+            }
+            end = MAX_BYTES.min(end + part.valid().len() + part.invalid().len());
         }
-        write!(f, "'{}…'", EscapedBytes(part))
+        write!(f, "'{}…'", EscapedBytes(&start[..end]))
     }
 }
 
@@ -92,23 +82,6 @@ impl fmt::Display for Excerpt<'_> {
 pub(crate) fn to_json(value: &impl Serialize) -> String {
     // Texts and numbers can always be written.
     escape_json(serde_json::to_string_pretty(value).unwrap_or_default()) + "\n"
-}
-
-/// Escapes the unprintable characters that JSON allows in its strings. The value stays the same.
-pub(crate) fn escape_json(json: String) -> String {
-    if json.is_ascii() && memchr::memchr(0x7f, json.as_bytes()).is_none() {
-        return json;
-    }
-
-    let mut escaped = String::with_capacity(json.len());
-    for char in json.chars() {
-        if is_unprintable(char) && !char.is_ascii_whitespace() {
-            escaped += &format!("\\u{:04x}", u32::from(char));
-        } else {
-            escaped.push(char);
-        }
-    }
-    escaped
 }
 
 #[cfg(test)]
@@ -125,6 +98,16 @@ mod tests {
     #[test]
     fn bytes_that_are_not_text_are_shown_as_numbers() {
         assert_eq!(EscapedBytes(b"a\xff\t\xc3\xa4\0").to_string(), "a\\xff\\tä\\0");
+    }
+
+    #[test]
+    fn a_cut_splits_no_emoji_and_no_letter() {
+        for unit in ["👩\u{200d}🚀", "हिं"] {
+            let long = [b"\xff", unit.repeat(20).as_bytes()].concat();
+            let expected = format!("'\\xff{}…'", unit.repeat(79 / unit.len()));
+            assert_eq!(Excerpt(&long).to_string(), expected);
+        }
+        assert_eq!(Excerpt(&[0xff; 90]).to_string(), format!("'{}…'", r"\xff".repeat(80)));
     }
 
     #[test]

@@ -10,6 +10,7 @@ use std::{
 
 use anyhow::anyhow;
 use dchan::{JobId, JobState, Namespace};
+use dchan_core::internal::escape_json;
 use dchan_jobs::internal::{Client, Condition, ExportedJob, ExportedOrError, Scan, Selection};
 use futures::future::join;
 use tokio::{sync::mpsc, task::spawn_blocking};
@@ -18,7 +19,7 @@ use tracing::{error, warn};
 use self::files::Files;
 use crate::{
     errors::queue_failure,
-    escape::{Escaped, escape_json},
+    escape::Escaped,
     exit::{Exit, Failure},
     job_line,
     jobs::{count_jobs, report_near_miss},

@@ -14,6 +14,7 @@ mod search;
 use std::time::SystemTime;
 
 use dchan::{Namespace, Node, QueueStatus, internal};
+use dchan_core::internal::counted;
 use dchan_jobs::internal::Selection;
 use dchan_report::internal::{Style, Text};
 use tracing::warn;
@@ -32,7 +33,6 @@ use crate::{
     log::TARGET,
     node::{NO_LEADER, has_quorum, shut_down, start_viewer},
     output::write_to_stdout,
-    plural,
     stop::Stop,
     subscriptions,
 };
@@ -183,5 +183,5 @@ pub(crate) fn format_seconds(seconds: u64) -> String {
 
 /// The number of jobs in words.
 pub(crate) fn count_jobs(count: usize) -> String {
-    plural::count(count as u64, "job")
+    counted(count as u64, "job")
 }

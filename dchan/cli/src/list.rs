@@ -15,11 +15,12 @@ use dchan::{
     internal::node_name,
     overview::{ChannelRow, CopyRow, ServiceRow, Snapshot, Trouble},
 };
+use dchan_core::internal::escape_json;
 use serde::Serialize;
 
 use crate::{
     args::ListArgs,
-    escape::{Escaped, escape_json},
+    escape::Escaped,
     exit::{Exit, Failure},
     founders::replicas_table,
     node::{has_quorum, shut_down, start_viewer},

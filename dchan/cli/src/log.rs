@@ -3,13 +3,18 @@
 use std::{fmt, sync::LazyLock, time::Duration};
 
 use dchan::core::LogLimit;
+use dchan_core::internal::quoted;
 use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;
-use tracing::{debug, error, warn};
+use tracing::{
+    debug, error,
+    field::{Field, Visit},
+    warn,
+};
 use tracing_subscriber::{
     EnvFilter, Layer,
-    field::RecordFields,
-    fmt::format::{DefaultFields, FormatFields, Writer},
+    field::{RecordFields, VisitOutput},
+    fmt::format::{DefaultVisitor, FormatFields, Writer},
     layer::SubscriberExt,
     util::SubscriberInitExt,
 };
@@ -55,7 +60,7 @@ pub(crate) fn init(verbose: u8, command: &Command) {
     let layer = tracing_subscriber::fmt::layer()
         .fmt_fields(EscapedFields)
         .with_writer(|| LogWriter)
-        .with_ansi(terminal::shows_colour())
+        .with_ansi(terminal::shows_colour(std::io::stderr()))
         .with_filter(filter);
     tracing_subscriber::registry().with(layer).init();
 }
@@ -65,9 +70,28 @@ struct EscapedFields;
 
 impl<'a> FormatFields<'a> for EscapedFields {
     fn format_fields<R: RecordFields>(&self, mut to: Writer<'a>, fields: R) -> fmt::Result {
-        let mut text = String::new();
-        DefaultFields::new().format_fields(Writer::new(&mut text), fields)?;
-        write!(to, "{}", Lines(&text))
+        // The names of the fields have no styles.
+        let mut visitor = EscapingVisitor(DefaultVisitor::new(Writer::new(&mut to), true));
+        fields.record(&mut visitor);
+        visitor.0.finish()
+    }
+}
+
+/// Escapes each value before the default visitor gets it, which has other rules.
+struct EscapingVisitor<'a>(DefaultVisitor<'a>);
+
+impl Visit for EscapingVisitor<'_> {
+    fn record_str(&mut self, field: &Field, value: &str) {
+        if field.name() == "message" {
+            self.record_debug(field, &format_args!("{value}"));
+        } else {
+            self.record_debug(field, &format_args!("{}", quoted(value)));
+        }
+    }
+
+    fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
+        let text = format!("{value:?}");
+        self.0.record_debug(field, &format_args!("{}", Lines(&text)));
     }
 }
 

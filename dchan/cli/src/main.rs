@@ -38,7 +38,6 @@ mod output;
 mod own_program;
 mod payload;
 mod pipe;
-mod plural;
 mod progress;
 mod publish;
 mod publisher;

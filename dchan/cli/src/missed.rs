@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use dchan_core::internal::counted;
 use tokio::time::Instant;
 use tracing::warn;
 
@@ -32,8 +33,8 @@ impl MissedReport {
 
     fn report(&mut self) {
         let missed = std::mem::take(&mut self.unreported);
-        let messages = if missed == 1 { "message" } else { "messages" };
-        warn!(target: TARGET, "missed {missed} {messages}: the output was too slow, or this node was unreachable");
+        let messages = counted(missed, "message");
+        warn!(target: TARGET, "missed {messages}: the output was too slow, or this node was unreachable");
     }
 }
 

@@ -10,6 +10,7 @@ use std::{
 };
 
 use dchan::overview::units::{short, time};
+use dchan_core::internal::counted;
 use dchan_jobs::internal::Scan;
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -49,10 +50,11 @@ pub(crate) struct Counts {
     total_messages: AtomicU64,
 }
 
-/// The name of what is counted, in the singular and in the plural.
-type Unit = [&'static str; 2];
+/// What is counted: a noun in the singular, and the words that follow it.
+#[derive(Clone, Copy, Debug)]
+struct Unit(&'static str, &'static str);
 
-const MESSAGES: Unit = ["message", "messages"];
+const MESSAGES: Unit = Unit("message", "");
 
 /// Computes the text of the line from samples of the counts.
 #[derive(Debug)]
@@ -95,34 +97,26 @@ impl Progress {
         if !std::io::IsTerminal::is_terminal(&std::io::stdout()) {
             return Self::hidden();
         }
-        Self::hidden().shown_in(["job done", "jobs done"], StatusLine::Last { shown: None }, None)
+        Self::hidden().shown_in(Unit("job", " done"), StatusLine::Last { shown: None }, None)
     }
 
     /// Shows a bar for the jobs of a backup.
     pub(crate) fn of_backup() -> Self {
-        Self::hidden().shown_in(["job", "jobs"], StatusLine::Inline { is_shown: false }, None)
+        Self::hidden().shown_in(Unit("job", ""), StatusLine::Inline { is_shown: false }, None)
     }
 
     /// Shows a bar for the members of a batch. Those that are `finished` already do not count towards the rate.
     pub(crate) fn of_batch(finished: u64, total: u64) -> Self {
         let progress = Self::hidden();
         progress.set(finished, total);
-        progress.shown_in(
-            ["job finished", "jobs finished"],
-            StatusLine::Inline { is_shown: false },
-            None,
-        )
+        progress.shown_in(Unit("job", " finished"), StatusLine::Inline { is_shown: false }, None)
     }
 
     /// Shows a bar for the jobs that a scan has looked at.
     pub(crate) fn of_scan(scan: &Scan<'_>) -> Self {
         let progress = Self::hidden();
         progress.follow(scan);
-        progress.shown_in(
-            ["job scanned", "jobs scanned"],
-            StatusLine::Inline { is_shown: false },
-            None,
-        )
+        progress.shown_in(Unit("job", " scanned"), StatusLine::Inline { is_shown: false }, None)
     }
 
     /// Counts without showing a line.
@@ -132,7 +126,7 @@ impl Progress {
 
     /// Starts the task that updates `line`, if stderr can show such a line.
     fn shown_in(mut self, unit: Unit, line: StatusLine, total_bytes: Option<u64>) -> Self {
-        if !terminal::understands_escapes() {
+        if !terminal::understands_escapes(std::io::stderr()) {
             return self;
         }
 
@@ -228,9 +222,9 @@ impl Meter {
         let message_rate = now.messages.saturating_sub(oldest.messages) as f64 / seconds;
         let byte_rate = (now.bytes - oldest.bytes) as f64 / seconds;
 
-        let [singular, plural] = self.unit;
-        let unit = if now.messages == 1 { singular } else { plural };
-        let mut text = format!("{} {unit}, {}/s", now.messages, short(message_rate));
+        let Unit(noun, suffix) = self.unit;
+        let mut text =
+            format!("{}{suffix}, {}/s", counted(now.messages, noun), short(message_rate));
         if now.bytes > 0 {
             text += &format!(", {:.1} MB/s", byte_rate / 1e6);
         }
@@ -268,7 +262,7 @@ mod tests {
     #[test]
     fn jobs_have_no_size() {
         let mut display =
-            Meter { unit: ["job done", "jobs done"], total_bytes: None, recent: VecDeque::new() };
+            Meter { unit: Unit("job", " done"), total_bytes: None, recent: VecDeque::new() };
         let start = Instant::now();
         display.update(Sample { at: start, messages: 0, bytes: 0 });
         let mut later = |seconds, messages| {

@@ -13,6 +13,7 @@
 use anyhow::anyhow;
 use bytes::Bytes;
 use dchan::{JobId, PushError};
+use dchan_core::internal::counted;
 use dchan_jobs::internal::{as_list, list_has_stopped, stop_list};
 use futures::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use tracing::warn;
@@ -23,7 +24,6 @@ use crate::{
     input::{Input, Source},
     lines::Line,
     log::{TARGET, report_invalid_input},
-    plural,
     progress::Progress,
     push_input::PushInput,
     stderr,
@@ -342,7 +342,7 @@ impl<T: PushTarget> PushSession<T> {
         }
         self.target.explain_counts();
         if self.base_id.is_some() && self.known > 0 {
-            warn!(target: TARGET, "--ids: skipped {} as known. That is right only if this input repeats an earlier one from its start: give each other input its own ID", plural::count(self.known, "message"));
+            warn!(target: TARGET, "--ids: skipped {} as known. That is right only if this input repeats an earlier one from its start: give each other input its own ID", counted(self.known, "message"));
         }
 
         let missing = self.describe_missing();
@@ -374,7 +374,7 @@ impl<T: PushTarget> PushSession<T> {
     fn describe_missing(&mut self) -> String {
         let mut left_out = name_runs(&self.input.source, &mut self.left_out);
         if self.invalid > MAX_NAMED_INVALID {
-            let more = plural::count(self.invalid - MAX_NAMED_INVALID, "more invalid message");
+            let more = counted(self.invalid - MAX_NAMED_INVALID, "more invalid message");
             left_out.push(format!("{more} (-vv logs each)"));
         }
         if !self.is_input_over {

@@ -14,6 +14,7 @@ use std::{
 
 use anyhow::{Context, anyhow};
 use dchan::{Node, OpenError, Receiver, RecvError, core::DeadLetter};
+use dchan_core::internal::counted;
 use dchan_report::internal::Text;
 use tokio::time::{interval, sleep};
 use tracing::{error, info, warn};
@@ -195,10 +196,10 @@ fn report_other_receivers<T: Printable>(node: &Node, receiver: &Receiver<T>) {
     let others = view.borrow().receivers_of(name).filter(|(id, _)| *id != receiver.id()).count();
     if others > 0 {
         let name = Quoted(name.as_str());
-        let receivers = if others == 1 { "receiver" } else { "receivers" };
+        let receivers = counted(others as u64, "other receiver");
         info!(
             target: TARGET,
-            "{name} has {others} other {receivers}. Each message goes to one receiver, so no worker does the jobs that \
+            "{name} has {receivers}. Each message goes to one receiver, so no worker does the jobs that \
              come here"
         );
     }

@@ -7,6 +7,7 @@
 use std::sync::Arc;
 
 use dchan::{CallContext, Headers, Namespace, Node, Server};
+use dchan_core::internal::counted;
 use dchan_report::internal::Text;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio_util::task::TaskTracker;
@@ -103,8 +104,7 @@ async fn serve(
     };
     let finishing = report_while_waiting(finishing, || match service.running.len() {
         0 => "waits for the end of the command".into(),
-        1 => "waits for the end of 1 call".into(),
-        count => format!("waits for the end of {count} calls"),
+        count => format!("waits for the end of {}", counted(count as u64, "call")),
     });
 
     tokio::select! {

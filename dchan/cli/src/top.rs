@@ -36,8 +36,6 @@ mod text;
 mod topics;
 mod troubles;
 
-use std::io::IsTerminal;
-
 use dchan::overview::Snapshot;
 
 use crate::{
@@ -45,11 +43,12 @@ use crate::{
     exit::{Exit, Failure},
     node::{shut_down, start_viewer},
     stop::Stop,
+    terminal::understands_escapes,
 };
 
 /// Runs `dchan top`.
 pub(crate) async fn run(args: TopArgs, stop: Stop) -> Result<Exit, Failure> {
-    let can_be_interactive = std::io::stdout().is_terminal() && !look::is_dumb();
+    let can_be_interactive = understands_escapes(std::io::stdout());
     if args.once || args.json || !can_be_interactive {
         return once::run(args, stop).await;
     }

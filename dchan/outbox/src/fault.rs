@@ -2,6 +2,7 @@
 
 use std::{error::Error, time::Duration};
 
+use dchan_core::internal::shortened;
 use dchan_jobs::internal::ClientError;
 use tokio_postgres::error::{DbError, SqlState};
 
@@ -73,23 +74,19 @@ impl From<&DbError> for Fault {
 
 /// Returns the database's message with its detail, its hint and its context, in one line.
 pub(crate) fn all_of(refusal: &DbError) -> String {
-    let mut text = shortened(refusal.message());
+    let mut text = short_line(refusal.message());
     for (label, part) in
         [("detail", refusal.detail()), ("hint", refusal.hint()), ("context", refusal.where_())]
     {
         if let Some(part) = part {
-            text += &format!("; {label}: {}", shortened(part));
+            text += &format!("; {label}: {}", short_line(part));
         }
     }
     text
 }
 
-fn shortened(part: &str) -> String {
-    let part = part.trim_end_matches('.').replace('\n', " ");
-    match part.char_indices().nth(MAX_PART_LEN) {
-        Some((end, _)) => format!("{}…", &part[..end]),
-        None => part,
-    }
+fn short_line(part: &str) -> String {
+    shortened(&part.trim_end_matches('.').replace('\n', " "), MAX_PART_LEN)
 }
 
 fn advice(refusal: &DbError) -> Option<&'static str> {

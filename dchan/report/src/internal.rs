@@ -4,8 +4,8 @@ pub use bytesize::ByteSize;
 
 #[cfg(feature = "json")]
 pub use crate::json::{
-    BOM, Json, JsonAnswer, JsonLine, JsonText, JsonWriter, Style, Text, WithTextForms,
-    check_integers, fits_64_bits, numbers_in,
+    Json, JsonAnswer, JsonLine, JsonText, JsonWriter, Style, Text, WithTextForms, check_integers,
+    fits_64_bits, numbers_in,
 };
 pub use crate::{
     bom::without_bom,

@@ -9,7 +9,7 @@ mod value;
 use std::fmt::Write;
 
 use bytes::Bytes;
-use dchan_core::internal::is_invisible;
+use dchan_core::internal::{TextForm, escape, escape_json};
 use serde::de::{DeserializeSeed, Deserializer, Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
 
 pub use self::{
@@ -17,7 +17,7 @@ pub use self::{
     numbers::{check_integers, fits_64_bits, numbers_in},
     text::{JsonLine, Style, Text},
     text_forms::WithTextForms,
-    value::{BOM, Json},
+    value::Json,
 };
 
 /// Appends a value of any type to a string as single-line JSON, in the same form as `serde_json`. Non-printable
@@ -73,10 +73,9 @@ impl<'a> JsonWriter<'a> {
     /// Writes text that is already JSON, on a single line.
     fn raw<E: Error>(self, json: &str) -> Result<(), E> {
         // In valid JSON, these characters are whitespace. All other non-printable characters are inside strings.
-        for char in json.chars().filter(|char| !matches!(char, '\n' | '\r' | '\t')) {
-            write_printed(self.to, char).map_err(E::custom)?;
-            self.check_length::<E>()?;
-        }
+        let line = json.replace(['\n', '\r', '\t'], "");
+        let end = line.ceil_char_boundary(self.limit.saturating_add(1));
+        self.put::<E>(escape(&line[..end], TextForm::Json))?;
 
         // The text is validated after it is written, because a preview has only its start, which is not valid JSON.
         serde_json::from_str::<IgnoredAny>(json).map(drop).map_err(E::custom)
@@ -234,42 +233,22 @@ impl<'de> Visitor<'de> for JsonWriter<'_> {
     }
 }
 
-/// Displays text as a JSON string, with control characters and bidirectional marks escaped.
+/// Displays text as a JSON string, with its invisible characters escaped.
 pub struct JsonText<'a>(pub &'a str);
 
 impl std::fmt::Display for JsonText<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_char('"')?;
-
-        // Most texts need no escape, and are written in one piece.
-        let is_plain = |byte: &u8| matches!(byte, b' '..=b'~') && !matches!(byte, b'"' | b'\\');
-        let (plain, rest) = self.0.split_at(self.0.bytes().take_while(is_plain).count());
-        f.write_str(plain)?;
-
-        for char in rest.chars() {
-            match char {
-                '"' | '\\' => write!(f, "\\{char}")?,
-                '\n' => f.write_str("\\n")?,
-                '\r' => f.write_str("\\r")?,
-                '\t' => f.write_str("\\t")?,
-                _ => write_printed(f, char)?,
-            }
+        // Most texts need no escape, and then no allocation either.
+        let is_plain = |byte| matches!(byte, b' '..=b'~') && !matches!(byte, b'"' | b'\\');
+        if self.0.bytes().all(is_plain) {
+            f.write_char('"')?;
+            f.write_str(self.0)?;
+            return f.write_char('"');
         }
-        f.write_char('"')
-    }
-}
 
-/// Writes one character of a string, and escapes it if it is not printable.
-fn write_printed(to: &mut impl Write, char: char) -> std::fmt::Result {
-    if !is_invisible(char) {
-        return to.write_char(char);
+        let json = serde_json::to_string(self.0).map_err(|_| std::fmt::Error)?;
+        f.write_str(&escape_json(json))
     }
-
-    // JSON escapes UTF-16 code units, so a character may need two escapes.
-    for unit in char.encode_utf16(&mut [0; 2]) {
-        write!(to, "\\u{unit:04x}")?;
-    }
-    Ok(())
 }
 
 #[cfg(test)]
@@ -302,7 +281,7 @@ mod tests {
             numbers: (u64::MAX, i64::MIN, 1.0, 0.1, f64::NAN),
             nothing: None,
             empty: Default::default(),
-            text: "a \"b\" \\ /\n\r\t ü 漢 e\u{301}",
+            text: "a \"b\" \\ /\n\r\t \x08 ü 漢 हिंदी 👩\u{200d}🚀",
             map: BTreeMap::from([("a", [true, false]), ("b\n", [false, true])]),
         };
         let json = serde_json::to_string(&all).unwrap();
@@ -312,9 +291,9 @@ mod tests {
 
     #[test]
     fn what_commands_a_terminal_is_escaped_and_stays_the_same_text() {
-        let text = "\u{1b}[2J\u{7f}\u{9b}\u{202e}\u{feff}\u{e0001}\0 it's";
+        let text = "\u{1b}[2J\u{7f}\u{9b}\u{202e}\u{feff}\0 it's";
         let json = JsonText(text).to_string();
-        let expected = r#""\u001b[2J\u007f\u009b\u202e\ufeff\udb40\udc01\u0000 it's""#;
+        let expected = r#""\u001b[2J\u007f\u009b\u202e\ufeff\u0000 it's""#;
         assert_eq!(json, expected);
         assert_eq!(serde_json::from_str::<String>(&json).unwrap(), text);
     }

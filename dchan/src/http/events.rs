@@ -3,6 +3,7 @@
 use std::pin::pin;
 
 use bytes::Bytes;
+use dchan_core::internal::escape_json;
 use futures::{Stream, StreamExt, stream};
 use tokio::sync::{Notify, watch};
 use tracing::warn;
@@ -57,7 +58,7 @@ impl Events {
 
 /// Encodes a snapshot as a server-sent event, which also says to connect again after a second.
 fn event(snapshot: &Snapshot) -> Option<Bytes> {
-    match serde_json::to_string(snapshot) {
+    match serde_json::to_string(snapshot).map(escape_json) {
         Ok(json) => Some(format!("retry: 1000\ndata: {json}\n\n").into()),
         Err(error) => {
             warn!(%error, "cannot encode a snapshot");

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use dchan_core::Node;
+use dchan_core::{Node, internal::escape_json};
 use hyper::StatusCode;
 use tokio::{sync::Mutex, time::Instant};
 
@@ -65,7 +65,7 @@ impl Snapshots {
         }
 
         let snapshot = state.overview.next().await;
-        let json = Bytes::from(serde_json::to_vec(&snapshot)?);
+        let json = Bytes::from(escape_json(serde_json::to_string(&snapshot)?));
         state.latest = Some((Instant::now(), json.clone()));
         Ok(json)
     }

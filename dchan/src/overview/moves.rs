@@ -2,6 +2,7 @@
 
 use std::{collections::HashMap, mem::discriminant};
 
+use dchan_core::internal::floor_grapheme_boundary;
 use dchan_report::internal::{MoveReport, Obstacle, Report};
 
 /// A report lists so many local queues in each condition, so that frequent conditions hide no other one.
@@ -31,7 +32,7 @@ fn shorten_cause(local: &mut MoveReport) {
         &mut local.obstacle
         && cause.len() > MAX_CAUSE_BYTES
     {
-        cause.truncate(cause.floor_char_boundary(MAX_CAUSE_BYTES));
+        cause.truncate(floor_grapheme_boundary(cause, MAX_CAUSE_BYTES));
         cause.push('…');
     }
 }

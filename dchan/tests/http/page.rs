@@ -4,6 +4,7 @@ use dchan::{
     Node,
     overview::{Act, Action, ChannelRow, Snapshot, units},
 };
+use dchan_core::internal::{TextForm, escape, is_invisible};
 use serde_json::json;
 
 use crate::http::{
@@ -44,6 +45,8 @@ async fn the_page_works_in_a_browser() {
         advice_is_a_button_or_code,
         a_move_and_the_way_out_of_one_are_on_the_first_view,
         numbers_have_the_form_of_other_programs,
+        texts_are_escaped_as_by_other_programs,
+        a_cut_splits_no_letter_and_no_emoji,
         json_is_indented_and_not_changed,
         it_is_pictured,
     ] {
@@ -303,6 +306,28 @@ fn numbers_have_the_form_of_other_programs(browser: &Browser, _: &Pretended) {
             "[short, time, millis].map((form) => form({number}).replace('\\u00a0', ' '))"
         ));
         assert_eq!(shown, json!(forms), "{number}");
+    }
+}
+
+fn texts_are_escaped_as_by_other_programs(browser: &Browser, _: &Pretended) {
+    let mut expected = Vec::new();
+    for char in ('\0'..=char::MAX).filter(|char| is_invisible(*char)) {
+        expected.push(json!([u32::from(char), escape(&char.to_string(), TextForm::Line)]));
+    }
+
+    let escaped = browser.value(
+        "Array.from({ length: 0x110000 }, (_, code) => code) \
+         .filter((code) => visible(String.fromCodePoint(code)) !== String.fromCodePoint(code)) \
+         .map((code) => [code, visible(String.fromCodePoint(code))])",
+    );
+    assert_eq!(escaped, json!(expected));
+}
+
+fn a_cut_splits_no_letter_and_no_emoji(browser: &Browser, _: &Pretended) {
+    for unit in ["क्षिं", "👩\u{200d}🚀"] {
+        let texts = json!([unit.repeat(9) + "a", unit.repeat(9) + "b"]);
+        let shown = browser.value(&format!("[...withoutCommonStarts({texts}).values()][0]"));
+        assert_eq!(shown.as_str().unwrap().replace(unit, ""), "…a", "{shown}");
     }
 }
 

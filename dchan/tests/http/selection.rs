@@ -14,6 +14,9 @@ use crate::http::{
     dashboard::{DAY, EVIL, EVIL_SHOWN, JSON, browse, fetch, send, serve, start},
 };
 
+/// Hindi with combining marks, Persian with a non-joiner, and emoji with a joiner and a variation selector.
+const SCRIPTS: &str = "हिंदी می\u{200c}خواهم 👩\u{200d}🚀 ❤\u{fe0f}";
+
 /// Counts a selection, and returns the parameters of its change.
 async fn count(dashboard: &Dashboard, selection: &str, change: &str) -> String {
     let step = browse(dashboard, &format!("search?queue=q&{selection}&allows={change}")).await;
@@ -63,6 +66,17 @@ async fn each_condition_limits_a_search() {
 
     let unknown_batch = format!("/browse/search?queue=q&batch={}", JobId(8));
     assert_eq!(fetch(&dashboard, &unknown_batch).await.0, 422);
+}
+
+#[tokio::test(start_paused = true)]
+async fn json_has_scripts_as_they_are_and_invisible_characters_as_escapes() {
+    let (_cluster, queue, dashboard) = start().await;
+    let text = format!("{SCRIPTS}\u{202e}\u{9b}");
+    queue.push(text.clone()).await.unwrap();
+
+    let (_, body) = fetch(&dashboard, "/browse/search?queue=q&list=9").await;
+    assert!(body.contains(&format!(r#""{SCRIPTS}\u202e\u009b""#)), "{body}");
+    assert_eq!(serde_json::from_str::<Value>(&body).unwrap()["jobs"][0]["excerpt"], text);
 }
 
 #[tokio::test(start_paused = true)]
@@ -196,6 +210,7 @@ async fn an_operator_finds_and_changes_jobs_in_a_browser() {
     a_short_id_leads_to_its_job(&browser);
     a_later_job_does_not_take_the_place_of_a_counted_one(&browser, &queue).await;
     a_match_stays_text_and_its_follow_up_is_named(&browser, &node).await;
+    what_is_shown_finds_its_job(&browser, &node).await;
     retries_are_counted_and_run_apart(&browser, &node).await;
     a_change_that_finds_no_route_says_how_far_it_came(&browser, &queue).await;
 
@@ -266,6 +281,31 @@ async fn a_match_stays_text_and_its_follow_up_is_named(browser: &Browser, node: 
     // JSON has escaped this text, and the excerpt ends within it.
     let pattern = r"patternOf('a\n\u202e(🙂bc').exec('…xa\\n\\u202e(🙂b…')[0]";
     assert_eq!(browser.value(pattern), r"a\n\u202e(🙂b");
+}
+
+async fn what_is_shown_finds_its_job(browser: &Browser, node: &Node) {
+    let text = format!("{SCRIPTS} \u{200f}\u{200b}\0\x08");
+    let shown = format!(r"{SCRIPTS} \u{{200f}}\u{{200b}}\0\u{{8}}");
+    let queue = node.jobs::<String>("t").await.unwrap();
+    let id = queue.push(text.clone()).await.unwrap().id();
+    let other = queue.push(SCRIPTS.into()).await.unwrap().id();
+    let mut worker = node.worker::<String>("t").await.unwrap();
+    for id in [id, other] {
+        let job = next(&mut worker).await;
+        let reason = String::clone(&job);
+        job.refuse(reason);
+        queue.outcome(id).await.unwrap();
+    }
+
+    browser.run(&format!("location.hash = 'job/t?id={id}'"));
+    browser.shows(&shown);
+
+    for condition in ["contains", "reason"] {
+        let search = json!({"state": "failed", condition: shown});
+        browser.run(&format!("location.hash = address('jobs/t', {search})"));
+        browser.until(&format!("loadedJobs().jobs?.[0]?.id === '{id}'"));
+        browser.shows("1 job found");
+    }
 }
 
 async fn retries_are_counted_and_run_apart(browser: &Browser, node: &Node) {

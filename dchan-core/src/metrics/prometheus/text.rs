@@ -11,7 +11,7 @@ use std::{
 
 use crate::{
     metrics::{Durations, Histogram},
-    text::printable,
+    text::{self, TextForm},
 };
 
 /// The description of a family.
@@ -211,8 +211,8 @@ impl Text {
 
 /// Returns a label as `name="value"`. The value may come from a peer, so its control characters are escaped too.
 fn format_label((name, value): &Label<'_>) -> String {
-    let text = value.to_string();
-    let escaped = escape(&printable(&text)).replace('"', "\\\"");
+    let value = value.to_string();
+    let escaped = escape(&text::escape(&value, TextForm::Line)).replace('"', "\\\"");
     format!("{name}=\"{escaped}\"")
 }
 

@@ -8,6 +8,7 @@ use std::{
 
 use anyhow::anyhow;
 use dchan::{BackupError, JobId, Namespace};
+use dchan_core::internal::quoted;
 use dchan_jobs::internal::{
     ExportedJob, LocalDir, LocalQueue, NearMiss, Selection, StoppedQueues, check_backup,
     export_backup,
@@ -90,12 +91,12 @@ impl Files {
             }
 
             if queue.is_paused() {
-                warn!(target: TARGET, dir = ?dir.path, "this local queue is paused, but an import is not: pause the queue before it");
+                warn!(target: TARGET, dir = %quoted(dir.path.display()), "this local queue is paused, but an import is not: pause the queue before it");
             }
 
             for (at, (id, job)) in queue.jobs(selection).enumerate() {
                 if dir.has_copies && at == 0 {
-                    warn!(target: TARGET, dir = ?dir.path, "the export has copies of another node's jobs, which that node may have finished");
+                    warn!(target: TARGET, dir = %quoted(dir.path.display()), "the export has copies of another node's jobs, which that node may have finished");
                 }
                 if take(id, job).is_break() {
                     return Ok(damage);

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use anyhow::anyhow;
 use dchan::{JobState, JobStatus, Namespace};
+use dchan_core::internal::counted;
 use dchan_jobs::internal::{
     Change, Client, ClientError, Condition, MAX_FOLLOW_UPS, Scan, ScanProgress, Selection,
     WaitingFollowUp,
@@ -19,7 +20,6 @@ use crate::{
     exit::{Exit, Failure},
     log::TARGET,
     output::write_to_stdout,
-    plural,
     progress::Progress,
     stop::Stop,
 };
@@ -223,10 +223,7 @@ impl Tally {
                 "is about to be released, unless its batch has other unfinished jobs".into()
             }
             Some(counts) => {
-                format!(
-                    "begins after the end of {}",
-                    plural::count(counts.unfinished(), "more job")
-                )
+                format!("begins after the end of {}", counted(counts.unfinished(), "more job"))
             }
         })
     }
@@ -316,7 +313,7 @@ pub(super) async fn warn_of_running(
 
     let running = scan.progress().matched as u64;
     if running > 0 {
-        warn!(target: TARGET, "the discard spares {}: {remedy}", plural::count(running, "running job"));
+        warn!(target: TARGET, "the discard spares {}: {remedy}", counted(running, "running job"));
     }
     running > 0
 }
@@ -334,7 +331,7 @@ async fn warn_of_held_back(client: &Client, selection: Selection) -> bool {
 
     let held_back = scan.progress().matched as u64;
     if held_back > 0 {
-        let jobs = plural::count(held_back, "follow-up");
+        let jobs = counted(held_back, "follow-up");
         warn!(target: TARGET, "the retry spares {jobs} whose batch is incomplete: retry its members, or force it with --retry ID");
     }
     held_back > 0
@@ -364,7 +361,7 @@ pub(super) async fn warn_of_scheduled(
 
     let scheduled = scan.progress().matched as u64;
     if scheduled > 0 {
-        let jobs = plural::count(scheduled, "scheduled job");
+        let jobs = counted(scheduled, "scheduled job");
         warn!(target: TARGET, "--run-now spares {jobs}, pushed or snoozed for later: --scheduled selects those");
     }
     scheduled > 0

@@ -1,6 +1,7 @@
 //! Changes the jobs or the settings of a queue, and creates or deletes one. Each function returns the text to print.
 
 use dchan::{Namespace, Node, OpenQueueError, QueueChange, QueueError, QueueStatus, internal};
+use dchan_core::internal::counted;
 use dchan_jobs::internal::{Change, Condition, Selection};
 use tracing::warn;
 
@@ -11,7 +12,6 @@ use crate::{
     escape::Escaped,
     exit::{Exit, Failure},
     log::TARGET,
-    plural,
     stop::Stop,
 };
 
@@ -57,7 +57,7 @@ pub(super) async fn apply(
 ) -> Result<String, Failure> {
     let running = queue.jobs.running as u64;
     if matches!(change, QueueChange::DiscardAll(None)) && running > 0 {
-        warn!(target: TARGET, "the discard spares {}", plural::count(running, "running job"));
+        warn!(target: TARGET, "the discard spares {}", counted(running, "running job"));
     }
 
     let answer = internal::queue_client(node).change(&queue.name, change.clone()).await;

@@ -2,6 +2,8 @@
 
 use ratatui::style::{Color, Modifier, Style};
 
+use crate::terminal::shows_colour;
+
 /// For what is of less interest, such as zeros and labels.
 pub(super) const DIM: Style = Style::new().add_modifier(Modifier::DIM);
 pub(super) const BOLD: Style = Style::new().add_modifier(Modifier::BOLD);
@@ -40,7 +42,7 @@ impl Capabilities {
         Self {
             // Without any locale, as in most containers, terminals understand UTF-8 all the same.
             is_utf8: locale.is_none_or(|locale| names_utf8(&locale)),
-            has_colour: variable("NO_COLOR").is_none() && !is_dumb(),
+            has_colour: shows_colour(std::io::stdout()),
         }
     }
 
@@ -55,11 +57,6 @@ impl Capabilities {
 
         spelled
     }
-}
-
-/// Whether the terminal understands no escape sequences, neither for colours nor for the cursor.
-pub(super) fn is_dumb() -> bool {
-    std::env::var_os("TERM").is_some_and(|name| name == "dumb")
 }
 
 /// Whether this is the name of a locale with UTF-8.

@@ -1,13 +1,11 @@
 //! Prints a single report, for `--once` and `--json`.
 
-use std::{io::IsTerminal, time::Duration};
+use std::{io, time::Duration};
 
 use anyhow::anyhow;
 use dchan::{Node, overview::Snapshot};
-use ratatui::{
-    style::{Color, Modifier, Style},
-    text::Line,
-};
+use dchan_core::internal::escape_json;
+use ratatui::{backend::IntoCrossterm, text::Line};
 use tokio::time::timeout;
 
 use super::{
@@ -21,11 +19,11 @@ use super::{
 };
 use crate::{
     args::TopArgs,
-    escape::escape_json,
     exit::{Exit, Failure},
     node::{shut_down, start_viewer},
     output::write_to_stdout,
     stop::Stop,
+    terminal::shows_colour,
 };
 
 /// How long to look for a node: a script must not wait for ever.
@@ -90,7 +88,7 @@ fn json(snapshot: &Snapshot) -> Result<String, Failure> {
 /// The report as text, with colours if stdout is a terminal that has them.
 fn text(timed: &TimedSnapshot) -> String {
     let terminal = Capabilities::of_terminal();
-    let has_colour = terminal.has_colour && std::io::stdout().is_terminal();
+    let has_colour = shows_colour(io::stdout());
     report(timed, terminal)
         .iter()
         .map(|line| to_text(line, has_colour) + "\n")
@@ -128,34 +126,16 @@ pub(super) fn report(timed: &TimedSnapshot, terminal: Capabilities) -> Vec<Line<
 pub(super) fn to_text(line: &Line<'_>, has_colour: bool) -> String {
     let mut text = String::new();
     for span in &line.spans {
-        let codes = sgr_codes(line.style.patch(span.style));
+        let style = line.style.patch(span.style).into_crossterm();
         // Escape sequences around a blank span would keep it from being trimmed at the end of the line.
         let is_blank = span.content.trim().is_empty();
 
-        if has_colour && !is_blank && !codes.is_empty() {
-            text += &format!("\x1b[{}m{}\x1b[0m", codes.join(";"), span.content);
+        if has_colour && !is_blank {
+            text += &style.apply(&span.content).to_string();
         } else {
             text.push_str(&span.content);
         }
     }
 
     text.trim_end().into()
-}
-
-/// The parameters of the ANSI escape sequence (SGR) that sets this style. Plain text has none.
-fn sgr_codes(style: Style) -> Vec<&'static str> {
-    let mut codes = Vec::new();
-    if style.add_modifier.contains(Modifier::BOLD) {
-        codes.push("1");
-    }
-    if style.add_modifier.contains(Modifier::DIM) {
-        codes.push("2");
-    }
-    match style.fg {
-        Some(Color::Yellow) => codes.push("33"),
-        Some(Color::LightRed) => codes.push("91"),
-        _ => {}
-    }
-
-    codes
 }

@@ -4,6 +4,7 @@
 //! *hint*, which is only advice. Its texts say `what` is wrong, `why`, and what to do (`todo`).
 
 use dchan::overview::Trouble;
+use dchan_core::internal::counted;
 use ratatui::text::{Line, Span};
 
 use super::{
@@ -89,12 +90,12 @@ pub(super) fn matches_filter(trouble: &Trouble, filter: &str) -> bool {
 pub(super) fn summary(troubles: &[Trouble]) -> String {
     let critical = troubles.iter().filter(|trouble| trouble.level >= look::CRITICAL).count();
     let warnings = troubles.len() - critical;
-    let counted = crate::plural::count(warnings as u64, "warning");
+    let of_warnings = counted(warnings as u64, "warning");
 
     match (critical, warnings) {
         (0, 0) => "no problems".into(),
         (_, 0) => format!("{critical} critical"),
-        (0, _) => counted,
-        _ => format!("{critical} critical, {counted}"),
+        (0, _) => of_warnings,
+        _ => format!("{critical} critical, {of_warnings}"),
     }
 }

@@ -89,6 +89,8 @@ mod stopping;
 mod stored_exports;
 mod subjects;
 #[cfg(unix)]
+mod texts;
+#[cfg(unix)]
 mod timeouts;
 #[cfg(unix)]
 mod top;

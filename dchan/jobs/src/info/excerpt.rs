@@ -1,7 +1,7 @@
 //! Short, human-readable previews of jobs.
 
 use bytes::Bytes;
-use dchan_core::StoredMessage;
+use dchan_core::{StoredMessage, internal::shortened};
 use dchan_report::internal::{JsonWriter, WithTextForms};
 use serde::{Deserialize, Deserializer};
 
@@ -35,10 +35,7 @@ pub fn excerpt(message: &StoredMessage) -> String {
 /// Like [`excerpt`], with this number of characters. Returns `None` if the content cannot be read without its type.
 pub fn start_of<const CHARS: usize>(message: &StoredMessage) -> Option<String> {
     let WithTextForms(Shown::<CHARS>(text)) = message.read_start().ok()?;
-    Some(match text.char_indices().nth(CHARS) {
-        Some((end, _)) => format!("{}…", &text[..end]),
-        None => text,
-    })
+    Some(shortened(&text, CHARS))
 }
 
 /// The start of a value of any type, as text.

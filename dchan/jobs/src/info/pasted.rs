@@ -41,7 +41,8 @@ pub(crate) fn reason_has(reason: &str, text: &str) -> bool {
         }
     }
 
-    let has_layout = reason.contains(['\n', '\t']) || reason.contains("  ");
+    let has_layout =
+        reason.contains(|char: char| char.is_whitespace() && char != ' ') || reason.contains("  ");
     let has_words = text.trim().contains(char::is_whitespace);
     has_layout && has_words && reason_contains(&on_one_line(text), &on_one_line(reason))
 }
@@ -79,7 +80,7 @@ pub(super) fn uncut(text: &str) -> &str {
     let rest = text.strip_prefix('…').unwrap_or(text);
     let rest = match rest.strip_suffix('…') {
         // The cut may have split an escape or a `<*>`.
-        Some(start) => start.trim_end_matches(['\\', '<', '*']),
+        Some(start) => without_split_escape(start).trim_end_matches(['\\', '<', '*']),
         None => rest,
     };
 
@@ -90,7 +91,19 @@ pub(super) fn uncut(text: &str) -> &str {
     }
 }
 
-/// Replaces escapes such as `\n` and `\u{1b}` by their characters. Any other backslash stays.
+/// Drops the start of an escape, such as `\u{20`, from the end of a text.
+fn without_split_escape(text: &str) -> &str {
+    let Some((before, code)) = text.rsplit_once("\\u") else {
+        return text;
+    };
+
+    let (digits, max_digits) = code.strip_prefix('{').map_or((code, 3), |digits| (digits, 4));
+    let is_split =
+        digits.len() <= max_digits && digits.bytes().all(|byte| byte.is_ascii_hexdigit());
+    if is_split { before } else { text }
+}
+
+/// Replaces escapes such as `\n`, `\u{1b}` and JSON's `\u001b` by their characters. Any other backslash stays.
 pub(super) fn unescape(text: &str, quotes: Quotes) -> String {
     let mut plain = String::with_capacity(text.len());
     let mut rest = text;
@@ -171,8 +184,15 @@ fn read_escape(text: &str, quotes: Quotes) -> Option<(char, &str)> {
         return Some((char, rest.strip_prefix('}')?));
     }
 
+    if let Some(rest) = text.strip_prefix('u') {
+        let (digits, rest) = rest.split_at_checked(4)?;
+        return Some((char::from_u32(u32::from_str_radix(digits, 16).ok()?)?, rest));
+    }
+
     let mut chars = text.chars();
     let char = match chars.next()? {
+        'b' => '\x08',
+        'f' => '\x0c',
         'n' => '\n',
         'r' => '\r',
         't' => '\t',
@@ -218,6 +238,9 @@ mod tests {
             r#"cannot open "<*>":\n\tno such file"#,
             r#"cannot open "<*>":\n\tno su…"#,
             r#"cannot open "<*>":\n\…"#,
+            r#"no such file\u001b[0m"#,
+            r#"17.png":\n\tno such file\u{1…"#,
+            r#"17.png":\n\tno such file\u00…"#,
             r#"17.png": no such file"#,
             "17.png\":\n  \tno such file",
         ] {

@@ -3,7 +3,7 @@
 use std::{fmt, str::FromStr, time::Duration};
 
 use bytes::Bytes;
-use dchan_core::{JobId, Namespace};
+use dchan_core::{JobId, Namespace, internal::quoted};
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -248,7 +248,7 @@ impl Selection {
 
     /// Says that the queue does not exist.
     pub(crate) fn no_queue(&self) -> String {
-        format!("there is no replicated queue {:?} to select jobs of", self.queue.as_str())
+        format!("there is no replicated queue {:?} to select jobs of", self.queue)
     }
 
     /// Returns the states in which a job can match.
@@ -357,9 +357,9 @@ impl fmt::Display for Condition {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::State(state) => f.write_str(&format!("{state:?}").to_lowercase()),
-            Self::Group(name) => write!(f, "in the group {name:?}"),
+            Self::Group(name) => write!(f, "in the group {}", quoted(name)),
             Self::Reason(reason) | Self::Counted { reason, .. } => {
-                write!(f, "with the reason {reason:?}")
+                write!(f, "with the reason {}", quoted(reason))
             }
             // The text is a part of jobs, which the log must not have.
             Self::Contains(text) => write!(f, "containing a text of {} bytes", text.len()),

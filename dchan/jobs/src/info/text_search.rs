@@ -3,7 +3,10 @@
 use std::borrow::Cow;
 
 use bytes::Bytes;
-use dchan_core::{Headers, StoredMessage};
+use dchan_core::{
+    Headers, StoredMessage,
+    internal::{floor_grapheme_boundary, is_invisible, shortened},
+};
 use dchan_report::internal::{JsonText, JsonWriter, WithTextForms};
 use serde::{Deserialize, Deserializer};
 
@@ -35,6 +38,8 @@ struct Needle {
     readings: Vec<Reading>,
     /// The text without its escapes, if it has any.
     unescaped: Option<String>,
+    /// The text as the inside of a string of JSON, such as `--json` prints, if it has escaped quotes.
+    unquoted: Option<String>,
     /// The readings that have white space, which a view or a text field may have changed.
     loose: Vec<LooseReading>,
 }
@@ -147,7 +152,8 @@ impl Needle {
             }
         }
 
-        Self { readings, unescaped: has_escapes.then_some(unescaped), loose }
+        let unquoted = whole.contains("\\\"").then(|| unescape(whole, Quotes::Unescaped));
+        Self { readings, unescaped: has_escapes.then_some(unescaped), unquoted, loose }
     }
 
     /// Returns an excerpt around a match. `text` is the content.
@@ -174,6 +180,14 @@ impl Needle {
             return Some(found);
         }
 
+        // Within JSON, an escaped quote must not find the quotes around a string. Only the start cannot be mistaken.
+        if let Some(unquoted) = &self.unquoted
+            && (text.starts_with(unquoted) || !(is_json || looks_like_json(text)))
+            && let Some(found) = find_in(text, unquoted)
+        {
+            return Some(found);
+        }
+
         // Not all views double a backslash. The content's own ones are then read as escapes on both sides.
         let needle = self.unescaped.as_ref().filter(|_| !is_json && text.contains('\\'))?;
         find_in(&unescape(text, Quotes::Kept), needle)
@@ -182,7 +196,7 @@ impl Needle {
 
 impl Reading {
     fn new(plain: String, is_beside: bool) -> Self {
-        Self { in_json: escape_invisible(&plain), plain, is_beside }
+        Self { in_json: as_in_json(&plain), plain, is_beside }
     }
 }
 
@@ -211,7 +225,7 @@ impl LooseReading {
         }
 
         // A text that is JSON is indented too.
-        if !text.trim_start().starts_with(['{', '[']) {
+        if !looks_like_json(text) {
             return None;
         }
         find_in(&spaced_json(text), needle)
@@ -244,6 +258,10 @@ fn lossy(bytes: &[u8]) -> Cow<'_, str> {
     }
 }
 
+fn looks_like_json(text: &str) -> bool {
+    text.trim_start().starts_with(['{', '['])
+}
+
 fn find_beside(key: Option<&str>, headers: &Headers, needle: &str) -> Option<String> {
     if let Some(found) = key.and_then(|key| find_in(key, needle)) {
         return Some(format!("{KEY_LABEL}{found}"));
@@ -266,24 +284,19 @@ fn find_in(text: &str, needle: &str) -> Option<String> {
 /// Returns the characters around a position, with an ellipsis where the text goes on.
 fn excerpt_at(text: &str, position: usize) -> String {
     let leading = text[..position].char_indices().rev().take(LEADING_CHARS);
-    let start = leading.last().map_or(0, |(start, _)| start);
+    let start = floor_grapheme_boundary(text, leading.last().map_or(0, |(start, _)| start));
     let before = if start > 0 { "…" } else { "" };
-
-    let rest = &text[start..];
-    match rest.char_indices().nth(EXCERPT_CHARS) {
-        Some((end, _)) => format!("{before}{}…", &rest[..end]),
-        None => format!("{before}{rest}"),
-    }
+    format!("{before}{}", shortened(&text[start..], EXCERPT_CHARS))
 }
 
-fn escape_invisible(text: &str) -> String {
+/// Returns a text with its invisible characters as the JSON of a job has them.
+fn as_in_json(text: &str) -> String {
     let mut escaped = String::new();
     for char in text.chars() {
-        if matches!(char, '"' | '\\') {
-            escaped.push(char);
+        if is_invisible(char) {
+            escaped += JsonText(&char.to_string()).to_string().trim_matches('"');
         } else {
-            let quoted = JsonText(char.encode_utf8(&mut [0; 4])).to_string();
-            escaped += quoted.trim_matches('"');
+            escaped.push(char);
         }
     }
     escaped

@@ -292,7 +292,7 @@ impl<'a> Admission<'a> {
             Some(reason) => reason.into(),
             None => lacking.map(Capacity::explain).unwrap_or_default(),
         };
-        format!("there is no room for jobs of {:?}: {cause}", queue.as_str())
+        format!("there is no room for jobs of {queue:?}: {cause}")
     }
 
     /// Replaces the reason of a failed attempt unless there is memory for it. The outcome itself is never refused.

@@ -11,6 +11,7 @@
 
 use std::cmp::Reverse;
 
+use dchan_core::internal::quoted;
 use dchan_report::internal::{ByteSize, ShortageReport};
 
 use super::content_pool::{ContentPool, is_small};
@@ -277,11 +278,11 @@ impl<'a> Capacity<'a> {
             && let Some(queue) = self.state.queue(job.queue)
         {
             text += &format!(
-                ", which includes {} to hand out a job of {} ({} in {:?})",
+                ", which includes {} to hand out a job of {} ({} in {})",
                 ByteSize(kept_free),
                 ByteSize(job_len),
                 job.id(),
-                queue.name.as_str()
+                quoted(queue.name.as_str())
             );
         }
         text
@@ -330,7 +331,7 @@ impl Holder<'_> {
     }
 
     fn describe(&self) -> String {
-        let mut text = format!("{:?} holds {}", self.name, ByteSize(self.bytes));
+        let mut text = format!("{} holds {}", quoted(self.name), ByteSize(self.bytes));
         if self.mostly_remembers() {
             text += &format!(
                 " with {} for the remembered ids and idempotency keys of finished jobs",

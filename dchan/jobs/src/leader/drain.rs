@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use dchan_core::Namespace;
+use dchan_core::{Namespace, internal::quoted};
 
 use super::{Leader, queries::describe};
 use crate::{
@@ -71,8 +71,8 @@ impl Leader {
                 }
 
                 let mut text = format!(
-                    "{:?} has {} waiting, {} running and {} to be retried",
-                    queue.name.as_str(),
+                    "{} has {} waiting, {} running and {} to be retried",
+                    quoted(queue.name.as_str()),
                     counts.waiting,
                     counts.running,
                     pending.len()

@@ -4,7 +4,7 @@
 
 use std::{collections::BTreeMap, iter::repeat_n};
 
-use dchan_core::Namespace;
+use dchan_core::{Namespace, internal::quoted};
 
 use super::admission::Reasons;
 use crate::{
@@ -160,13 +160,13 @@ impl Cause {
             return "no queue has got the event because of a subscriber that is deleted by now: publish again".into();
         };
 
-        let name = queue.name.as_str();
+        let name = quoted(queue.name.as_str());
         let reason = self.describe(state, reasons, &queue.name);
-        format!("no queue has got the event because of the subscriber {name:?}: {reason}")
+        format!("no queue has got the event because of the subscriber {name}: {reason}")
     }
 
     fn describe(self, state: &State, reasons: &Reasons, queue: &Namespace) -> String {
-        let name = queue.as_str();
+        let name = quoted(queue.as_str());
         match self {
             Self::Restore => RESTORING.into(),
             Self::CancelledJob => STOPPING.into(),
@@ -174,13 +174,13 @@ impl Cause {
                 let bound = state.number_of(queue).and_then(|queue| state.bound(queue));
                 let jobs = bound.map(|jobs| format!(" of {jobs} unfinished jobs")).unwrap_or_default();
                 format!(
-                    "the queue {name:?} is at its bound{jobs}: push again when workers have finished some, or raise \
+                    "the queue {name} is at its bound{jobs}: push again when workers have finished some, or raise \
                      `at_most`"
                 )
             }
             // This entry has no reason for the outcome of a repeated bundle, which may stem from an earlier leader.
             Self::Founders => reasons.get(queue).cloned().unwrap_or_else(|| {
-                format!("there was no room for jobs of {name:?} in the memory or on the disks of the founders: push again")
+                format!("there was no room for jobs of {name} in the memory or on the disks of the founders: push again")
             }),
         }
     }

@@ -146,9 +146,8 @@ pub(super) fn why_waiting_unknown(leader: &Leader, queue: &Namespace) -> Option<
     }
 
     Some(format!(
-        "the new leader does not know yet which jobs of {:?} are waiting, because a process that may be running some has \
-         not answered: ask again when it is back, or has left the cluster",
-        queue.as_str()
+        "the new leader does not know yet which jobs of {queue:?} are waiting, because a process that may be running some has \
+         not answered: ask again when it is back, or has left the cluster"
     ))
 }
 

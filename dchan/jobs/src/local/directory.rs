@@ -8,7 +8,7 @@ use std::{
 
 use dchan_core::{
     Namespace, StoredMessage,
-    internal::{environment, fs},
+    internal::{environment, fs, quoted},
 };
 use percent_encoding::percent_decode_str;
 use serde::Deserialize;
@@ -127,7 +127,7 @@ impl LocalDir {
 
         // The defaults have applied to a queue with such a file before, too.
         Ok(decode_settings(&bytes).unwrap_or_else(|| {
-            warn!(dir = ?self.path, "the settings of a local queue are damaged, so its jobs have the defaults");
+            warn!(dir = %quoted(self.path.display()), "the settings of a local queue are damaged, so its jobs have the defaults");
             StoredSettings::default()
         }))
     }

@@ -10,7 +10,7 @@ use std::{collections::HashSet, io, sync::Arc, time::Duration};
 
 use dchan_core::{
     JobId, LogLimit,
-    internal::{environment, fs, retry::RetryPolicy},
+    internal::{environment, fs, quoted, retry::RetryPolicy},
 };
 use dchan_report::internal::{MoveReport, Obstacle};
 use tokio::time::{Instant, sleep};
@@ -122,7 +122,7 @@ impl Mover {
             Err(Stopping)
                 if !self.has_warned && self.report.left != Some(0) && !self.dir.has_copies =>
             {
-                warn!(queue = %self.dir.name, dir = ?self.dir.path, jobs = self.report.left, "jobs of a local queue stay on this disk: run a node with this data directory until they have moved");
+                warn!(queue = %self.dir.name, dir = %quoted(self.dir.path.display()), jobs = self.report.left, "jobs of a local queue stay on this disk: run a node with this data directory until they have moved");
             }
             Err(Stopping) => {}
         }
@@ -369,7 +369,7 @@ impl Mover {
             Obstacle::Waiting(cause) | Obstacle::Refused(cause) | Obstacle::Damaged(cause) => cause,
             Obstacle::Copies => "they are copies, whose jobs may be finished",
         };
-        warn!(queue = %self.dir.name, dir = ?self.dir.path, cause, "jobs of a local queue stay on this disk: `dchan top` names the way out");
+        warn!(queue = %self.dir.name, dir = %quoted(self.dir.path.display()), cause, "jobs of a local queue stay on this disk: `dchan top` names the way out");
     }
 
     fn publish(&self) {

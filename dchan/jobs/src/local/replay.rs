@@ -7,7 +7,10 @@ use std::{
 };
 
 use bytes::Bytes;
-use dchan_core::{JobId, internal::fs};
+use dchan_core::{
+    JobId,
+    internal::{fs, quoted},
+};
 use tracing::warn;
 
 use super::{
@@ -59,7 +62,7 @@ impl Log {
         // Earlier releases have opened such a queue too, and have removed the file themselves on a full disk.
         if watermark.is_none() && knows_oldest {
             warn!(
-                ?dir,
+                dir = %quoted(dir.display()),
                 "the watermark of a local queue is missing or damaged, so a loss of its first or last jobs cannot be detected"
             );
         }

@@ -8,7 +8,7 @@
 //! [needs all of them](Job::needs_complete_batch) is *held back*: it fails without an attempt. Any other is *released*.
 //! Until then, the retry of a failed member reopens the batch.
 
-use dchan_core::JobId;
+use dchan_core::{JobId, internal::counted};
 
 use super::{
     End, Job, Phase, State,
@@ -271,10 +271,9 @@ pub(super) fn hold_back_if_incomplete(applier: &mut Applier<'_>, number: JobNumb
 
     let queue = job.queue;
     let BatchCounts { total, failed, removed, .. } = batch.counts();
-    let members = if total == 1 { "member" } else { "members" };
-    let reason = format!(
-        "its batch is incomplete: of {total} {members}, {failed} failed and {removed} removed"
-    );
+    let members = counted(total, "member");
+    let reason =
+        format!("its batch is incomplete: of {members}, {failed} failed and {removed} removed");
     jobs.update(number, |job, _| job.fail(reason.into(), Some(JobCause::IncompleteBatch), *now));
     jobs.set_stay(number, Stay::failed(applier.wall));
 

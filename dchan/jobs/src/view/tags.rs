@@ -2,7 +2,7 @@
 
 use dchan_core::{
     Node, NodeEntry, NodeId, View,
-    internal::{QueueHost, escaped},
+    internal::{QueueHost, TextForm, escape},
 };
 use dchan_raft::internal::MEMBER_TAG;
 use dchan_report::internal::NAME_TAG;
@@ -29,7 +29,7 @@ pub(crate) fn describe_node(node: &Node, id: NodeId) -> String {
     };
 
     match entry.tags.get(NAME_TAG) {
-        Some(name) => format!("{} ({})", escaped(name), entry.addr),
+        Some(name) => format!("{} ({})", escape(name, TextForm::Line), entry.addr),
         None => entry.addr.to_string(),
     }
 }

@@ -9,9 +9,6 @@ use serde_json::Value;
 use super::check_integers;
 use crate::bom::without_bom;
 
-/// The byte order mark (BOM) in UTF-8.
-pub const BOM: &[u8] = "\u{feff}".as_bytes();
-
 /// A JSON value as a message. A receiver can read it as any type that `serde_json` could read it as.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Json(Value);

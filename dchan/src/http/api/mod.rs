@@ -23,7 +23,7 @@ mod topics;
 
 use std::sync::{Arc, OnceLock};
 
-use dchan_core::{Namespace, Node, in_trace_with_state};
+use dchan_core::{Namespace, Node, in_trace_with_state, internal::escape_json};
 use hyper::{
     HeaderMap, Method, Request, StatusCode,
     body::{Body, Incoming},
@@ -344,5 +344,5 @@ fn parse_name(encoded: &str) -> Result<Namespace, Problem> {
 }
 
 pub(super) fn json(status: StatusCode, value: &Value) -> Answer {
-    whole(status, JSON, format!("{value}\n"))
+    whole(status, JSON, escape_json(format!("{value}\n")))
 }

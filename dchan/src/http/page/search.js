@@ -156,8 +156,8 @@ function markedMatch(text, wanted) {
   const match = patternOf(wanted).exec(text);
   if (!match) return el("span.match", text);
 
-  const before = [...text.slice(0, match.index)];
-  const after = [...text.slice(match.index + match[0].length)];
+  const before = graphemes(text.slice(0, match.index));
+  const after = graphemes(text.slice(match.index + match[0].length));
   return el("span.match", { title: text },
     before.length > 2 * LEADING_CHARS ? `…${before.slice(-LEADING_CHARS).join("")}` : before.join(""),
     el("mark", match[0]),
@@ -168,7 +168,7 @@ function markedMatch(text, wanted) {
 function patternOf(text) {
   const parts = [...text].slice(0, EXCERPT_CHARS).map((char, index) => {
     const itself = char.replace(/./gs, (unit) => `\\u${unit.charCodeAt().toString(16).padStart(4, "0")}`);
-    const inJson = SHORT_ESCAPES[char] ?? itself;
+    const inJson = char < " " ? JSON.stringify(char).slice(1, -1) : itself;
     return `(?:${itself}|${inJson.replaceAll("\\", "\\\\")}${index > 0 ? "|(?=…$)" : ""})`;
   });
   return new RegExp(parts.join(""));

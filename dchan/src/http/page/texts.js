@@ -1,7 +1,10 @@
 // Numbers, times and users' texts as the page shows them. `short`, `time` and `millis` are as in `overview/units.rs`.
 
 const UNKNOWN = "–";
-const SHORT_ESCAPES = { "\n": "\\n", "\r": "\\r", "\t": "\\t" };
+/** The characters that are shown as escapes, as in `is_invisible` of `text.rs`. */
+const INVISIBLE = /[\p{Cc}\p{Bidi_Control}\u2028\u2029\xad\u200b\u2060-\u2064\u206a-\u206f\u115f\u1160\u3164\ufeff\uffa0\ufff9-\ufffb]/gu;
+const SHORT_ESCAPES = { "\n": "\\n", "\r": "\\r", "\t": "\\t", "\0": "\\0" };
+const GRAPHEMES = new Intl.Segmenter();
 /** How many characters are shown before the place at which texts differ. A phone has room for about twice as many. */
 const CONTEXT_CHARS = 12;
 const WHOLE_NUMBERS = new Intl.NumberFormat("en");
@@ -88,16 +91,18 @@ function startOfContext(text, position) {
   const context = text.slice(earliest, position);
   if (context.includes(": ")) return earliest + context.lastIndexOf(": ") + 2;
   if (context.includes(" ")) return earliest + context.indexOf(" ") + 1;
-  // The cut must not split a character that has two code units.
-  return text.slice(earliest).isWellFormed() ? earliest : earliest + 1;
+  return GRAPHEMES.segment(text).containing(earliest).index;
 }
+
+/** Splits a text where it may be cut: not between a letter and its marks, nor within an emoji. */
+const graphemes = (text) => Array.from(GRAPHEMES.segment(text), ({ segment }) => segment);
 
 const capitalized = (word) => word[0].toUpperCase() + word.slice(1);
 
-/** Escapes control characters, and marks that would reverse a text: a name could pretend to be another one. */
+/** Escapes invisible characters, with which a name could pretend to be another one. */
 function visible(text) {
   const escape = (char) => SHORT_ESCAPES[char] ?? `\\u{${char.codePointAt().toString(16)}}`;
-  return String(text).replace(/[\p{Cc}\u202a-\u202e\u2066-\u2069]/gu, escape);
+  return String(text).replace(INVISIBLE, escape);
 }
 
 /** Like `visible`, and keeps line breaks and tabs. */

@@ -29,6 +29,8 @@ mod workers;
 
 use std::time::Duration;
 
+use dchan_core::internal::{counted, plural, shell_quoted, shortened};
+
 use self::kind::Severity;
 pub(super) use self::{
     absent::is_undecided, causes::merge_effects, kind::Kind, lasting::Debouncer,
@@ -87,8 +89,8 @@ pub(super) fn hints(parts: &Parts<'_>) -> Vec<Trouble> {
 
 /// Returns the hint that explains the sum of the channels that are not listed.
 pub(super) fn many_channels(summed: usize) -> Trouble {
-    let plural = if summed == 1 { "" } else { "s" };
-    let what = format!("the row {OTHER_CHANNELS} is the sum of at least {summed} channel{plural}");
+    let channels = counted(summed as u64, "channel");
+    let what = format!("the row {OTHER_CHANNELS} is the sum of at least {channels}");
     Trouble::new(Kind::ManyChannels, what)
         .on("channel", OTHER_CHANNELS)
         .why(format!("Only {MAX_CHANNELS} channels are listed: those with problems, and then the busiest."))
@@ -163,19 +165,13 @@ impl Trouble {
 /// Returns the beginning of a reason, in quotes. If the reason has several lines, the last one is included, because it
 /// ends a traceback.
 fn quoted(reason: &str) -> String {
-    let mut lines = reason.trim().lines();
-    let first = shortened(lines.next().unwrap_or_default());
-    match lines.next_back() {
-        Some(last) => format!("“{first} … {}”", shortened(last.trim())),
-        None => format!("“{first}”"),
-    }
-}
-
-fn shortened(line: &str) -> String {
     const MAX_CHARS: usize = 100;
-    match line.char_indices().nth(MAX_CHARS) {
-        Some((end, _)) => format!("{}…", &line[..end]),
-        None => line.to_owned(),
+
+    let mut lines = reason.trim().lines();
+    let first = shortened(lines.next().unwrap_or_default(), MAX_CHARS);
+    match lines.next_back() {
+        Some(last) => format!("“{first} … {}”", shortened(last.trim(), MAX_CHARS)),
+        None => format!("“{first}”"),
     }
 }
 
@@ -200,16 +196,6 @@ fn queue_command(command: &str, queue: &str, options: &[&str]) -> String {
     words.join(" ")
 }
 
-/// Returns the text as one word of a POSIX shell, with quotes only if it needs them.
-fn shell_quoted(text: &str) -> String {
-    let is_plain = text.chars().all(|char| char.is_alphanumeric() || "-_./:".contains(char));
-    if is_plain && !text.is_empty() {
-        return text.into();
-    }
-
-    format!("'{}'", text.replace('\'', r#"'"'"'"#))
-}
-
 /// `a`, `a and b`, `a, b and c`, or `a, b, c and 7 more`.
 fn list(names: &[&str]) -> String {
     match names {
@@ -232,6 +218,5 @@ fn are_waiting(number: u64, noun: &str, suffix: &str) -> String {
 
 /// `1 job`, `38 jobs`, `1.2k jobs`.
 fn count(number: u64, noun: &str) -> String {
-    let plural = if number == 1 { "" } else { "s" };
-    format!("{} {noun}{plural}", super::units::short(number as f64))
+    format!("{} {}", super::units::short(number as f64), plural(number, noun))
 }

@@ -57,6 +57,8 @@ async fn a_text_is_found_wherever_a_job_has_it() {
     assert_eq!(ids(mails.select().contains(r#"says \\"version\\":7"#)).await, [2]);
     assert_eq!(ids(mails.select().contains("(key) customer 4711")).await, [2]);
     assert_eq!(ids(mails.select().contains("(header) 4711")).await, [2, 3]);
+    assert_eq!(ids(mails.select().contains(r"Zoë\t<b>\u202e")).await, [3]);
+    assert_eq!(ids(mails.select().contains(r#"{\"version\":7,\"body\":\"for"#)).await, [1]);
     // A quote within a string is still another text than one that ends it.
     assert_eq!(ids(mails.select().contains(r#"\"version\":7"#)).await, [2]);
 

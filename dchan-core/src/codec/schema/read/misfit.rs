@@ -2,7 +2,7 @@
 
 use serde::de::{Expected, Unexpected};
 
-use crate::codec::ReadError;
+use crate::{codec::ReadError, text::shortened};
 
 /// The error returned when a message cannot be decoded as the receiver's type. Its text gives the reason.
 // The text may contain names that a peer has chosen, but never values.
@@ -47,7 +47,7 @@ impl serde::de::Error for Misfit {
     }
 
     fn unknown_variant(sent: &str, _: &'static [&'static str]) -> Self {
-        let sent: String = sent.chars().take(MAX_SHOWN_NAME_CHARS).collect();
+        let sent = shortened(sent, MAX_SHOWN_NAME_CHARS);
         Self(format!(
             "unknown variant `{sent}`: the receiver is probably older than the sender. If it was renamed, add `#[serde(alias = \"{sent}\")]` to the variant"
         ))

@@ -112,7 +112,7 @@ fn what_users_write_stays_text_and_moves_no_column() {
         let shown = screen(&state, columns, lines);
         assert!(shown.content.iter().all(|cell| !cell.symbol().contains(|char: char| {
             char.is_control()
-                || ('\u{200b}'..='\u{200f}').contains(&char)
+                || ['\u{200b}', '\u{200e}', '\u{200f}'].contains(&char)
                 || ('\u{202a}'..='\u{202e}').contains(&char)
         })));
     }
@@ -167,8 +167,12 @@ fn a_report_has_everything() {
         text.contains("\n   Jobs arrive at 12/s and complete at 7.1/s.")
             && text.contains("\n   gpu3:7000  ")
     );
+
+    // The environment of the test may have `NO_COLOR`.
+    ratatui::crossterm::style::force_color_output(true);
+    let critical = |text| format!("\x1b[38;5;9m\x1b[1m{text}\x1b[0m");
     assert_eq!(
         to_text(&lines[2], true),
-        "\x1b[1;91m!! \x1b[0m\x1b[1;91mgpu4:7000 fails every job of pictures\x1b[0m"
+        critical("!! ") + &critical("gpu4:7000 fails every job of pictures")
     );
 }

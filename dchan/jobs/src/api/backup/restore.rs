@@ -292,9 +292,8 @@ async fn submit(client: &Client, queue: Namespace, action: Action) -> Result<u64
         }
         Outcome::FollowUpLent(follow_up) => {
             let found = client.find(None, follow_up).await?.pop();
-            let its_queue = found.map_or("its queue".into(), |found| {
-                format!("the queue {:?}", found.queue.as_str())
-            });
+            let its_queue =
+                found.map_or("its queue".into(), |found| format!("the queue {:?}", found.queue));
             let why = format!(
                 "gets back members of a batch that has ended, and its follow-up {follow_up} could run before them: pause \
                  {its_queue}, wait until that job is not running, repeat the restore, and resume that queue"
@@ -317,7 +316,7 @@ async fn queues(client: &Client) -> Result<Vec<QueueStatus>, ClientError> {
 }
 
 fn refusal(queue: &Namespace, why: &str) -> QueueError {
-    QueueError::Refused(format!("the queue {:?} {why}", queue.as_str()))
+    QueueError::Refused(format!("the queue {queue:?} {why}"))
 }
 
 #[cfg(test)]
