@@ -2,6 +2,8 @@
 
 use std::{error::Error, io, path::PathBuf};
 
+use crate::text::quoted;
+
 /// The error returned when a TLS configuration is invalid.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -74,7 +76,8 @@ pub enum AuthorityError {
     Unreadable,
     /// The certificate is not a CA certificate. Usually it is a node's certificate.
     #[error(
-        "the certificate of {subject:?} does not belong to an authority: expected CA:TRUE among its constraints"
+        "the certificate of {} does not belong to an authority: expected CA:TRUE among its constraints",
+        quoted(.subject)
     )]
     NotAnAuthority {
         /// The subject of the certificate.

@@ -9,6 +9,7 @@ use dchan::{
     core::internal::secrets,
     tls::{Tls, TlsError},
 };
+use dchan_core::internal::quoted;
 
 use super::{
     addr::{AddrList, trimmed},
@@ -315,8 +316,10 @@ pub(crate) fn cluster_name(text: &str) -> Result<String, &'static str> {
     let meant = unwrapped(text);
     if meant != text {
         stderr::print(&format!(
-            "warning: the cluster {text:?} is another one than {meant:?}: its name has a carriage return (as from Windows \
-             line ends), a space or quotes around it\n"
+            "warning: the cluster {} is another one than {}: its name has a carriage return (as from Windows \
+             line ends), a space or quotes around it\n",
+            quoted(text),
+            quoted(meant)
         ));
     }
 

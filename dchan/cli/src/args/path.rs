@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use clap::builder::{PathBufValueParser, TypedValueParser};
-use dchan::core::internal::secrets;
+use dchan_core::internal::{quoted, secrets};
 
 /// Parses a path. Whitespace and quotes around it are dropped, and a leading `~` stands for the home directory.
 pub(crate) fn path() -> impl TypedValueParser<Value = PathBuf> {
@@ -32,7 +32,9 @@ pub(crate) fn resolve(given: PathBuf) -> Result<PathBuf, String> {
     if meant != given && given.exists() {
         let literal = Path::new(".").join(&given);
         return Err(format!(
-            "it stands for {meant:?}, but {literal:?} exists: move or rename that"
+            "it stands for {}, but {} exists: move or rename that",
+            quoted(meant.display()),
+            quoted(literal.display())
         ));
     }
 

@@ -5,7 +5,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use dchan_core::internal::secrets;
+use dchan_core::internal::{quoted, secrets};
 
 use super::{
     environment::{Environment, lines, read_text, unwrapped},
@@ -50,7 +50,7 @@ impl Passwords {
             Self::None => return Err("PGPASSFILE names no file".into()),
         };
 
-        let name = format!("{:?}", secrets::shown(&file.to_string_lossy()));
+        let name = quoted(secrets::shown(&file.to_string_lossy()));
         let text = read_private(file).map_err(|why| format!("{name} cannot be used: {why}"))?;
 
         for (line, number) in lines(&text) {

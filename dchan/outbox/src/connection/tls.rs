@@ -6,7 +6,7 @@ use std::{
     sync::Arc,
 };
 
-use dchan_core::internal::secrets;
+use dchan_core::internal::{quoted, secrets};
 use dchan_report::internal::without_bom;
 use rustls::{
     ClientConfig, RootCertStore, SupportedProtocolVersion,
@@ -273,7 +273,7 @@ impl File {
     }
 
     fn subject(&self) -> String {
-        format!("{} {:?}", self.source, secrets::shown(&self.path.to_string_lossy()))
+        format!("{} {}", self.source, quoted(secrets::shown(&self.path.to_string_lossy())))
     }
 }
 
