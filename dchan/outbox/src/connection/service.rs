@@ -2,26 +2,32 @@
 
 use std::{io::ErrorKind, path::PathBuf};
 
+use dchan_core::internal::quoted;
+
 use super::environment::{lines, read_text};
 
 /// Returns the pairs of a service, from the first of these files that defines it.
 pub(super) fn read(name: &str, files: &[PathBuf]) -> Result<Vec<(String, String)>, String> {
+    let mut tried = Vec::new();
     for file in files {
+        let path = quoted(file.display());
+        tried.push(path.clone());
+
         let text = match read_text(file) {
             Ok(text) => text,
             Err(error) if error.kind() == ErrorKind::NotFound => continue,
-            Err(error) => return Err(format!("cannot read {file:?}: {error}")),
+            Err(error) => return Err(format!("cannot read {path}: {error}")),
         };
 
         match section(&text, name) {
             Ok(Some(pairs)) => return Ok(pairs),
             Ok(None) => {}
             Err(line) => {
-                return Err(format!("expected keyword=value in UTF-8 in line {line} of {file:?}"));
+                return Err(format!("expected keyword=value in UTF-8 in line {line} of {path}"));
             }
         }
     }
-    Err(format!("it is not defined in {files:?}: name its file in PGSERVICEFILE"))
+    Err(format!("it is not defined in [{}]: name its file in PGSERVICEFILE", tried.join(", ")))
 }
 
 /// Returns the pairs of a section if the text has it. An error is the number of a line.
