@@ -13,13 +13,18 @@ use std::{
 use bytes::Bytes;
 use futures::{StreamExt, stream::FuturesUnordered};
 use tokio::{
-    sync::oneshot,
+    sync::{Mutex, oneshot},
     time::{Instant, sleep, timeout, timeout_at},
 };
 use tracing::warn;
 
-use super::{Peer, relay::Circuits, tree::Streams};
-use crate::{Addr, Ask, Connection, NodeId, backoff::Backoff, id::ConnectionNumber};
+use super::{
+    Peer,
+    peer::DialReason,
+    relay::{Circuits, Relay},
+    tree::Streams,
+};
+use crate::{Addr, Ask, Connection, NodeId, backoff::Backoff};
 
 /// The prefix that distinguishes these requests from those of the membership.
 const REQUEST_PREFIX: &[u8] = b"\xff\xffdchan call back";
@@ -65,6 +70,61 @@ impl CallBackRequest {
         };
         [REQUEST_PREFIX, &[kind], &node.0.to_le_bytes()].concat().into()
     }
+
+    /// Sends the request to `peer`. Returns whether the peer has accepted it in time: the connection may come later, or
+    /// never. Returns false at once if there is no connection.
+    async fn send(self, peer: &Arc<Peer>) -> bool {
+        let Some(at) = peer.addr() else {
+            return false;
+        };
+        if peer.outbox().is_none() {
+            return false;
+        }
+
+        let (reply, answered) = oneshot::channel();
+        let deadline = Instant::now() + ANSWER_TIMEOUT;
+        peer.send_request(Ask { to: peer.id, at, body: self.encode(), deadline, reply });
+
+        let response = timeout_at(deadline, answered).await;
+        matches!(response, Ok(Ok(Ok(body))) if body == answer(true))
+    }
+
+    /// Carries out a request of `peer`: dials the node named in the request, if the membership view has it, or asks
+    /// that node to dial the peer. The answer says whether the request was accepted.
+    pub(super) fn handle(self, peer: &Peer, reply: oneshot::Sender<Bytes>) {
+        let Some(peers) = peer.others.upgrade() else {
+            return;
+        };
+
+        match self {
+            Self::Forward(to) => {
+                let from = peer.id;
+                let me = peer.shared.me.id;
+                let may_dial = to != me && peer.shared.founders().contains(&me);
+                let listed = peer.shared.listed_at(to).filter(|_| may_dial);
+                peer.spawn(async move {
+                    if let Some(at) = listed {
+                        peers.get_or_insert(to).dial_for_other(&at).await;
+                    }
+                    let target = peers.get(to);
+                    let passed_on = match &target {
+                        Some(target) => Self::Dial(from).send(target).await,
+                        None => false,
+                    };
+                    let _gone = reply.send(answer(passed_on));
+                });
+            }
+            Self::Dial(node) => {
+                // Only nodes in the membership view are dialled, and only at their address there: no peer can make this
+                // node dial anything else.
+                let listed = peer.shared.listed_at(node);
+                if let Some(at) = &listed {
+                    call_back(&peers.get_or_insert(node), at);
+                }
+                let _gone = reply.send(answer(listed.is_some()));
+            }
+        }
+    }
 }
 
 /// Encodes the answer: whether the request was accepted.
@@ -91,47 +151,53 @@ pub(super) trait OtherPeers: Send + Sync {
     fn accept_relayed(&self, connection: Connection, from: NodeId, through: Arc<Peer>);
 }
 
-impl Peer {
+/// The task that asks other nodes for help with a peer that this node is dialling.
+pub(super) struct CallBackSeeker<'a> {
+    peer: &'a Arc<Peer>,
+    /// Gives the pause before each round of requests.
+    backoff: Backoff,
+}
+
+impl<'a> CallBackSeeker<'a> {
+    pub(super) fn new(peer: &'a Arc<Peer>) -> Self {
+        let times = peer.shared.config.times;
+        let longest = times.handshake.max(times.suspect);
+        Self { peer, backoff: Backoff::new(times.suspect, longest, peer.shared.random()) }
+    }
+
     /// From time to time asks other nodes to have the peer dial this one, while there is no connection and the
     /// membership view has the peer. Never returns.
-    pub(super) async fn ask_for_call_back(self: &Arc<Self>) {
-        let times = self.shared.config.times;
-        let longest = times.handshake.max(times.suspect);
-        let mut backoff = Backoff::new(times.suspect, longest, self.shared.random());
+    pub(super) async fn run(mut self) {
         loop {
-            sleep(backoff.next_wait()).await;
-            if !self.is_up() && self.shared.listed_at(self.id).is_some() {
-                self.ask_for_call_back_once().await;
+            sleep(self.backoff.next_wait()).await;
+            if !self.peer.is_up() && self.peer.shared.listed_at(self.peer.id).is_some() {
+                self.ask_once().await;
             }
         }
     }
 
     /// Asks connected nodes, one after the other, to have the peer dial this node or else to relay the connection. If
     /// none of them succeeds, connects to the remaining founders for the next attempt.
-    async fn ask_for_call_back_once(self: &Arc<Self>) {
-        let Some(peers) = self.others.upgrade() else {
+    async fn ask_once(&self) {
+        let Some(peers) = self.peer.others.upgrade() else {
             return;
         };
 
         // The last node that has reached the peer, which shows that the peer runs.
         let mut forwarder = None;
-        for through in peers.possible_relays(self.id, MAX_FORWARDERS) {
-            let is_forwarded = through.request_call_back(CallBackRequest::Forward(self.id)).await;
+        for through in peers.possible_relays(self.peer.id, MAX_FORWARDERS) {
+            let is_forwarded = CallBackRequest::Forward(self.peer.id).send(&through).await;
             if !is_forwarded {
                 continue;
             }
 
             // Messages wait meanwhile, so the peer gets little time. If a firewall drops its packets without an answer,
             // its dial would take much longer to fail.
-            let mut up = self.watch_up();
-            if timeout(DIRECT_DIAL_TIMEOUT, up.wait_for(|up| *up != ConnectionNumber::NONE))
-                .await
-                .is_ok()
-            {
-                return self.log_call_back_result(&through).await;
+            if timeout(DIRECT_DIAL_TIMEOUT, self.peer.wait_until_up()).await.is_ok() {
+                return self.log_result(&through).await;
             }
 
-            let is_connected = self.connect_through(&through).await;
+            let is_connected = Relay(&through).connect_to(self.peer).await;
             if is_connected {
                 return;
             }
@@ -140,142 +206,127 @@ impl Peer {
 
         self.dial_founders(&*peers);
         if let Some(through) = forwarder {
-            self.log_call_back_result(&through).await;
+            self.log_result(&through).await;
         }
-    }
-
-    /// Asks connected nodes to have the peer dial this node. Returns whether the peer has answered one of them, which shows
-    /// that it runs. They are asked at once, because one that has lost the peer too may take long to say so.
-    pub(super) async fn is_reached_by_another_node(&self) -> bool {
-        let Some(peers) = self.others.upgrade() else {
-            return false;
-        };
-
-        let witnesses = peers.possible_relays(self.id, MAX_FORWARDERS);
-        let request = CallBackRequest::Forward(self.id);
-        let mut answers: FuturesUnordered<_> =
-            witnesses.iter().map(|witness| witness.request_call_back(request)).collect();
-        while let Some(is_reached) = answers.next().await {
-            if is_reached {
-                return true;
-            }
-        }
-        false
     }
 
     /// Dials the unconnected founders for a limited time. A node is normally connected to two founders at most, and
     /// the peer may reach only another one.
     fn dial_founders(&self, peers: &dyn OtherPeers) {
-        let founders = self.shared.founders();
+        let founders = self.peer.shared.founders();
         // The dials of two founders that are down would keep each other going.
-        if founders.contains(&self.id) || self.is_lost() {
+        if founders.contains(&self.peer.id) || self.peer.is_lost() {
             return;
         }
 
-        let until = Instant::now() + self.shared.config.times.handshake;
-        for id in founders.into_iter().filter(|id| *id != self.shared.me.id) {
-            let Some(at) = self.shared.listed_at(id) else {
+        let until = Instant::now() + self.peer.shared.config.times.handshake;
+        for id in founders.into_iter().filter(|id| *id != self.peer.shared.me.id) {
+            let Some(at) = self.peer.shared.listed_at(id) else {
                 continue;
             };
             let founder = peers.get_or_insert(id);
             if !founder.is_up() {
                 founder.set_addr(&at);
-                founder.state.lock().wants.relay_until = Some(until);
-                founder.dial_if_wanted();
+                founder.dial_until(DialReason::Relay, until);
             }
         }
     }
 
     /// Waits a limited time for the connection after `through` has asked the peer to dial, and logs if none arrives. If
     /// one does, this node's own dials may have failed only because the network was down. It therefore tries to dial
-    /// the peer again, and [logs](Self::warn_undialable) if that still fails.
-    async fn log_call_back_result(&self, through: &Peer) {
-        let mut up = self.watch_up();
-        let connected = timeout(
-            self.shared.config.times.handshake,
-            up.wait_for(|up| *up != ConnectionNumber::NONE),
-        )
-        .await;
+    /// the peer again, and [logs](warn_undialable) if that still fails.
+    async fn log_result(&self, through: &Peer) {
+        let connected =
+            timeout(self.peer.shared.config.times.handshake, self.peer.wait_until_up()).await;
         if connected.is_ok() {
             // The dial follows at a later heartbeat, when `probe_if_needed` sees this mark.
-            self.state.lock().detector.mark_port_doubtful();
-        } else if let Some(held) = self.may_log("call back") {
+            self.peer.mark_port_doubtful();
+        } else if let Some(held) = self.peer.may_log("call back") {
             let suppressed = held.lines();
-            let addr = self.addr();
+            let addr = self.peer.addr();
             let addr = addr.as_ref().map(tracing::field::display);
             warn!(
-                peer = %self.id, addr, seen_by = %through.id, suppressed,
+                peer = %self.peer.id, addr, seen_by = %through.id, suppressed,
                 "the peer runs, but neither node can dial the other: messages to the peer wait"
             );
         }
     }
+}
 
-    /// Logs that this node cannot dial the peer, which has dialled this node on its request.
-    pub(super) fn warn_undialable(&self) {
-        if let Some(held) = self.may_log("call back") {
-            let suppressed = held.lines();
-            let addr = self.addr();
-            let addr = addr.as_ref().map(tracing::field::display);
-            warn!(peer = %self.id, addr, suppressed, "cannot dial the peer: it has dialled this node instead");
-        }
-    }
+/// Limits how often this node dials one peer in order to forward the requests of others.
+#[derive(Default)]
+pub(super) struct ForwardDials {
+    /// When the last such dial began. It is locked during that dial.
+    last: Mutex<Option<Instant>>,
+}
 
-    /// Sends a request to this peer. Returns whether the peer has accepted it in time: the connection may come later,
-    /// or never. Returns false at once if there is no connection.
-    async fn request_call_back(self: &Arc<Self>, request: CallBackRequest) -> bool {
-        let Some(at) = self.addr() else {
-            return false;
-        };
-        if self.outbox().is_none() {
-            return false;
-        }
-
-        let (reply, answered) = oneshot::channel();
-        let deadline = Instant::now() + ANSWER_TIMEOUT;
-        self.send_request(Ask { to: self.id, at, body: request.encode(), deadline, reply });
-
-        let response = timeout_at(deadline, answered).await;
-        matches!(response, Ok(Ok(Ok(body))) if body == answer(true))
-    }
-
+impl ForwardDials {
     /// Dials the peer once unless it is connected, so that another node's request can be forwarded to it.
     ///
     /// The usual dialling would ask for a call-back in turn, so nodes would keep each other dialling one that is down.
-    async fn dial_for_other(self: &Arc<Self>, at: &Addr) {
-        let mut last_dial = self.dialled_for_other.lock().await;
-        if self.is_up() || last_dial.is_some_and(|at| at.elapsed() < FORWARD_DIAL_INTERVAL) {
+    pub(super) async fn dial(&self, peer: &Arc<Peer>, at: &Addr) {
+        let mut last_dial = self.last.lock().await;
+        if peer.is_up() || last_dial.is_some_and(|at| at.elapsed() < FORWARD_DIAL_INTERVAL) {
             return;
         }
         *last_dial = Some(Instant::now());
 
         // The caller finds out whether there is a connection.
-        let _failed_or_late = timeout(DIRECT_DIAL_TIMEOUT, self.dial_once(at)).await;
+        let _failed_or_late = timeout(DIRECT_DIAL_TIMEOUT, peer.dial_once(at)).await;
     }
+}
 
-    /// Dials the peer at `at` for a limited time, on its request. An existing connection stays, and the peer is dialled
-    /// if that ends in this time.
-    fn call_back(self: &Arc<Self>, at: &Addr) {
-        self.set_addr(at);
+/// Asks connected nodes to have the peer dial this node. Returns whether the peer has answered one of them, which shows
+/// that it runs. They are asked at once, because one that has lost the peer too may take long to say so.
+pub(super) async fn is_reached_by_another_node(peer: &Peer) -> bool {
+    let Some(peers) = peer.others.upgrade() else {
+        return false;
+    };
 
-        // The request is noted even if there is a connection. The peer may know that the connection is broken, which
-        // takes this node up to `times.silence` to notice.
-        let times = self.shared.config.times;
-        self.state.lock().wants.call_back_until =
-            Some(Instant::now() + times.silence + times.handshake);
-        self.dial_if_wanted();
-    }
-
-    /// Called when a dial to this peer has succeeded. If the peer had requested it, logs a warning unless some node
-    /// dials this one soon: the peer tries that now, as the network may have been down before.
-    pub(super) fn warn_if_unreachable(self: &Arc<Self>) {
-        let request = self.state.lock().wants.call_back_until.take();
-        if request.is_none() || self.shared.was_dialled.load(Relaxed) {
-            return;
+    let witnesses = peers.possible_relays(peer.id, MAX_FORWARDERS);
+    let request = CallBackRequest::Forward(peer.id);
+    let mut answers: FuturesUnordered<_> =
+        witnesses.iter().map(|witness| request.send(witness)).collect();
+    while let Some(is_reached) = answers.next().await {
+        if is_reached {
+            return true;
         }
+    }
+    false
+}
 
-        let peer = self.clone();
-        self.shared.spawn_until_stopped(async move {
-            let shared = &peer.shared;
+/// Dials the peer at `at` for a limited time, on its request. An existing connection stays, and the peer is dialled
+/// if that ends in this time.
+fn call_back(peer: &Arc<Peer>, at: &Addr) {
+    peer.set_addr(at);
+
+    // The request is noted even if there is a connection. The peer may know that the connection is broken, which
+    // takes this node up to `times.silence` to notice.
+    let times = peer.shared.config.times;
+    peer.dial_until(DialReason::CallBack, Instant::now() + times.silence + times.handshake);
+}
+
+/// Logs that this node cannot dial the peer, which has dialled this node on its request.
+pub(super) fn warn_undialable(peer: &Peer) {
+    if let Some(held) = peer.may_log("call back") {
+        let suppressed = held.lines();
+        let addr = peer.addr();
+        let addr = addr.as_ref().map(tracing::field::display);
+        warn!(peer = %peer.id, addr, suppressed, "cannot dial the peer: it has dialled this node instead");
+    }
+}
+
+/// Called when a dial to the peer has succeeded. If the peer had requested it, logs a warning unless some node dials
+/// this one soon: the peer tries that now, as the network may have been down before.
+pub(super) fn warn_if_unreachable(peer: &Arc<Peer>) {
+    let was_requested = peer.take_call_back();
+    if !was_requested || peer.shared.was_dialled.load(Relaxed) {
+        return;
+    }
+
+    let caller = peer.clone();
+    peer.shared.spawn_until_stopped(async move {
+let shared = &caller.shared;
             sleep(shared.config.times.handshake).await;
             if !shared.was_dialled.load(Relaxed)
                 && let Some(held) = shared.log.pass("call back")
@@ -283,53 +334,11 @@ impl Peer {
                 let own = &shared.me.addr;
                 let suppressed = held.lines();
                 warn!(
-                    peer = %peer.id, %own, suppressed,
+                    peer = %caller.id, %own, suppressed,
                     "a peer cannot dial this node, which has dialled it instead: check that the port is open and that other machines can reach the advertised address"
                 );
             }
         });
-    }
-
-    /// Handles a call-back request of this peer: dials the node named in the request, if the membership view has it, or
-    /// asks that node to dial the peer. The answer says whether the request was accepted.
-    pub(super) fn on_call_back_request(
-        &self,
-        request: CallBackRequest,
-        reply: oneshot::Sender<Bytes>,
-    ) {
-        let Some(peers) = self.others.upgrade() else {
-            return;
-        };
-
-        match request {
-            CallBackRequest::Forward(to) => {
-                let from = self.id;
-                let me = self.shared.me.id;
-                let may_dial = to != me && self.shared.founders().contains(&me);
-                let listed = self.shared.listed_at(to).filter(|_| may_dial);
-                self.spawn(async move {
-                    if let Some(at) = listed {
-                        peers.get_or_insert(to).dial_for_other(&at).await;
-                    }
-                    let target = peers.get(to);
-                    let passed_on = match &target {
-                        Some(target) => target.request_call_back(CallBackRequest::Dial(from)).await,
-                        None => false,
-                    };
-                    let _gone = reply.send(answer(passed_on));
-                });
-            }
-            CallBackRequest::Dial(node) => {
-                // Only nodes in the membership view are dialled, and only at their address there: no peer can make this
-                // node dial anything else.
-                let listed = self.shared.listed_at(node);
-                if let Some(at) = &listed {
-                    peers.get_or_insert(node).call_back(at);
-                }
-                let _gone = reply.send(answer(listed.is_some()));
-            }
-        }
-    }
 }
 
 #[cfg(test)]

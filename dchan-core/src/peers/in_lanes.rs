@@ -14,7 +14,6 @@ use std::{
 
 use tokio::time::Instant;
 
-use super::peer::LateOutcomes;
 use crate::{
     Breach, LaneId, ReceiverId,
     id::ConnectionNumber,
@@ -56,10 +55,6 @@ pub(super) struct InLanes {
     /// Lanes that this node removed on its own during this connection, newest first. Their frames may still be in
     /// flight.
     removed: VecDeque<LaneId>,
-    /// Jobs that workers here have finished after their lane was given up.
-    pub(super) late: LateOutcomes,
-    /// Workers have jobs in lanes that the peer must resume in this connection.
-    pub(super) has_detached_jobs: bool,
 }
 
 /// A request that the sending node of a lane has not answered.

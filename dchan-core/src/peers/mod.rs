@@ -9,10 +9,13 @@
 mod accept;
 mod call_back;
 mod calls;
+mod current;
 mod dial;
 mod handshake_limiter;
 mod in_lanes;
 mod incoming;
+mod late;
+mod log;
 mod name_probe;
 mod out_lane;
 mod peer;
@@ -26,10 +29,11 @@ mod tree;
 
 pub(crate) use accept::serve_listener;
 pub(crate) use calls::serve_calls;
+pub(crate) use late::LATE_JOBS_KEPT;
 pub use name_probe::{Answerer, probe_name, resolve};
 pub(crate) use out_lane::{Ahead, LaneOwner, Missing, OutLane, OutLaneState, StreamPart, TakeBack};
-pub(crate) use peer::{LATE_JOBS_KEPT, Peer, stop_lane};
 pub use peer::{Outage, PROXIED_TAG};
+pub(crate) use peer::{Peer, stop_lane};
 pub(crate) use registry::Peers;
 #[cfg(feature = "fuzzing")]
 pub(crate) use requests::RequestTable;

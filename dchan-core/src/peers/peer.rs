@@ -6,6 +6,25 @@
 //! A peer also outlives the node's processes. A *boot* id names one process, and the *incarnation* is a counter that
 //! tells the later of two. A node is *listed* while the membership view has it.
 //!
+//! # Parts
+//!
+//! The state is in parts with private fields. The comment on each says what it touches. Only the current connection and
+//! the log limit are shared among them.
+//!
+//! | part | what it owns |
+//! |---|---|
+//! | [`PeerState`] | what changes together when a connection begins or ends: the link, the outgoing lanes, the failure detector |
+//! | [`CurrentConnection`] | the outbox and the number of the current connection, which are read without the locks below |
+//! | [`IncomingLanes`] | the incoming lanes, and the jobs that were finished after their lane had been given up |
+//! | [`PeerRequests`] | the open requests in both directions |
+//! | [`PeerStreams`] | the way to the streams of broadcasts that the peer sends or follows |
+//! | [`DeferredWork`] | what waits for the next heartbeat |
+//! | [`PeerLog`] | the limit on log lines |
+//!
+//! Only this file and its children `connection`, `control`, `incoming`, `outgoing` and `presumption` see the parts.
+//! They lock them, and carry out what follows for lanes, inboxes and routers. The tasks and limits in `dial`,
+//! `call_back`, `relay` and `senders` use the peer's methods, as routers do.
+//!
 //! # Who calls what
 //!
 //! 1. The registry creates the peer when a request, a router or an incoming connection first names the node.
@@ -17,17 +36,17 @@
 //!    moves the lanes to it, and then spawns [`serve`](Peer::serve) (`peer/connection`).
 //! 4. While the connection lasts, its tasks call the peer as their [`Endpoint`](crate::link::Endpoint)
 //!    (`peer/control`).
-//!    - The reader passes each frame on: what a receiver says about an outgoing lane to `peer/lanes`, the frames of an
-//!      incoming lane to `incoming`, and the others to `requests` and `tree`.
+//!    - The reader passes each frame on: what a receiver says about an outgoing lane to `peer/outgoing`, the frames of
+//!      an incoming lane to `peer/incoming`, and the others to the requests and the streams.
 //!    - The writer asks for the credit of incoming lanes. It polls outgoing lanes itself, so sending a message takes no
 //!      lock of the peer.
 //!    - The monitor reports the peer's health after each heartbeat period, which also drives all periodic work.
 //!
-//!    Inboxes answer the peer's lanes through [`Upstream`](crate::inbox::Upstream) (`incoming`).
+//!    Inboxes answer the peer's lanes through [`Upstream`](crate::inbox::Upstream) (`peer/incoming`).
 //! 5. `serve` ends with [`on_disconnected`](Peer::on_disconnected), which detaches the lanes. If a connection is still
 //!    wanted, step 2 follows. Refused dials may show that the process is gone (`peer/presumption`).
 //! 6. After `times.lane` without a connection, all lanes are [given up](Peer::give_up). Workers may still finish the
-//!    jobs of such lanes, which `peer/late` reports and `peer/lost_jobs` settles.
+//!    jobs of such lanes, which `peer/incoming` reports and `peer/outgoing` settles.
 //! 7. The registry forgets a peer that is neither in the view nor [in use](Peer::is_in_use).
 //!
 //! A node that shuts down waits for [`wait_until_lanes_have_ended`](Peer::wait_until_lanes_have_ended), and then calls
@@ -35,68 +54,61 @@
 //!
 //! # Locks
 //!
-//! The state is in the parts of [`PeerState`], in [`InLanes`] and in [`RequestTable`]. The methods of `Peer` lock them,
-//! and carry out what follows for lanes, inboxes and routers.
-//!
-//! The order is `transition_lock`, a router, `state`, a lane or an inbox, `incoming`, and the outbox. A lane's events
-//! call its router, so the methods copy the lanes out of `state` and release it first. Likewise they release `incoming`
-//! before they lock an inbox.
+//! The order is `transition_lock`, a router, `state`, a lane or an inbox, the table of `incoming`, and the outbox. The
+//! lock of `requests` comes after `state` and before the outbox. A lane's events call its router, so the methods copy
+//! the lanes out of `state` and release it first.
 
 mod connection;
 mod control;
-mod detector;
-mod heartbeats;
-mod lanes;
-mod late;
-mod link;
-mod lost_jobs;
-mod metrics;
-mod out_lanes;
+mod deferred;
+mod incoming;
+mod outgoing;
 mod presumption;
-mod route;
-mod wants;
+mod state;
 
-use std::sync::{Arc, Weak};
+use std::{
+    sync::{Arc, Weak, atomic::Ordering},
+    time::Duration,
+};
 
-use arc_swap::ArcSwapOption;
 use parking_lot::Mutex;
 use tokio::{
-    sync::{Notify, Semaphore, watch},
-    time::Instant,
+    sync::{Notify, futures::Notified, watch},
+    time::{Instant, timeout},
 };
 use tracing::{Span, info_span};
 
 use super::{
-    OutLane, Shared, call_back::OtherPeers, dial::DialState, in_lanes::InLanes,
-    relay::MAX_RELAYED_PARCELS, requests::RequestTable, senders::SenderRequests,
+    SenderRequest, Shared,
+    call_back::{ForwardDials, OtherPeers},
+    current::CurrentConnection,
+    incoming::IncomingLanes,
+    late::LATE_JOBS_KEPT,
+    log::PeerLog,
+    relay::RelayRequests,
+    requests::PeerRequests,
+    senders::SenderRequests,
+    tree::PeerStreams,
 };
 use crate::{
-    Addr, Boot, Held, LinkState, LogLimit, NodeEntry, NodeId, PeerInfo,
-    changes::Changes,
+    Addr, Ask, Boot, Held, NodeEntry, NodeId, PeerInfo,
     id::ConnectionNumber,
-    inbox::Inbox,
     link::Outbox,
-    metrics::PeerCounters,
-    wire::{Control, Hello},
+    metrics::{PeerCounters, PeerMetrics},
+    wire::Hello,
 };
 
-pub(super) use connection::{Established, Path, Role};
-use detector::{FailureDetector, Port};
-use heartbeats::Heartbeats;
-pub(crate) use lanes::stop_lane;
-pub(crate) use late::LATE_JOBS_KEPT;
-pub(super) use late::LateOutcomes;
-use link::Link;
-use lost_jobs::LostJobs;
-pub use metrics::Outage;
-use out_lanes::OutLanes;
+pub(super) use connection::{Established, Role};
+use deferred::DeferredWork;
+pub(crate) use outgoing::stop_lane;
 pub use presumption::PROXIED_TAG;
-use wants::Wants;
+pub(super) use state::{DialReason, Path};
+use state::{PeerState, Task};
 
 /// Another node that this node is, was, or wants to be connected to.
 ///
-/// A connection begins and ends in `state`, under `transition_lock`. `outbox` and `up` are updated in the same step,
-/// for code that must not wait for these locks: senders read the outbox, and tasks await the next connection.
+/// A connection begins and ends in `state`, under `transition_lock`. `current` is updated in the same step, for code
+/// that must not wait for these locks: senders read the outbox, and tasks await the next connection.
 pub(crate) struct Peer {
     pub(crate) id: NodeId,
     /// When this node first heard of the peer.
@@ -104,62 +116,40 @@ pub(crate) struct Peer {
     pub(super) shared: Arc<Shared>,
     /// The registry, which has the other peers of this node. Weak, as the registry holds this peer.
     pub(super) others: Weak<dyn OtherPeers>,
+    pub(crate) log: Arc<PeerLog>,
+    span: Span,
+    counters: Arc<PeerCounters>,
 
-    pub(super) state: Mutex<PeerState>,
     /// Held while a connection is established or ends, so that all consequences are applied in one step.
     transition_lock: Mutex<()>,
-    /// The send queue of the current connection.
-    outbox: ArcSwapOption<Outbox>,
-    /// The number of the current connection.
-    up: watch::Sender<ConnectionNumber>,
-    pub(super) incoming: Mutex<InLanes>,
+    state: Mutex<PeerState>,
+    current: Arc<CurrentConnection>,
+    streams: PeerStreams,
+    incoming: IncomingLanes,
+    requests: PeerRequests,
+    deferred: DeferredWork,
+
+    sender_requests: SenderRequests,
+    forward_dials: ForwardDials,
+    relay_requests: RelayRequests,
 
     /// Notified when the membership view has a new entry for the peer: its address may have changed.
-    pub(super) listed: Notify,
+    listed: Notify,
     /// Notified when either node begins to use a connection that was idle.
     used: Notify,
     /// Notified when a lane is removed, for a shutdown that waits for the end of all lanes.
-    pub(super) fewer_lanes: Notify,
-
-    pub(super) requests: Mutex<RequestTable>,
-    pub(super) sender_requests: SenderRequests,
-    /// When this node has last dialled the peer in order to forward a call-back request. It is locked during that dial.
-    pub(super) dialled_for_other: tokio::sync::Mutex<Option<Instant>>,
-    /// Limits the number of the peer's parcels that this node relays at a time.
-    pub(super) relaying: Arc<Semaphore>,
-
-    /// Inboxes whose pending acknowledgements are sent at the next heartbeat.
-    inboxes_to_flush: Mutex<Vec<Weak<Inbox>>>,
-    /// Lanes that were idle, and release their spare memory at the next heartbeat.
-    idle_lanes: Mutex<Vec<Weak<OutLane>>>,
-    /// Lanes that the peer did not know or has rejected. Their routers may replace them at the next heartbeat.
-    lanes_to_replace: Mutex<Vec<Arc<OutLane>>>,
-    /// Notified when the peer says whether [late](InLanes::late) jobs count.
-    late_answered: Changes,
-
-    pub(super) counters: Arc<PeerCounters>,
-    /// Limits log lines that this peer can cause.
-    pub(crate) log: LogLimit,
-    span: Span,
+    fewer_lanes: Arc<Notify>,
 }
 
-/// The parts of a peer that change together when a connection begins or ends, and therefore share a lock.
-#[derive(Default)]
-pub(super) struct PeerState {
-    pub(super) dial: DialState,
-    pub(super) link: Link,
-    pub(super) outgoing: OutLanes,
-    lost_jobs: LostJobs,
-    heartbeats: Heartbeats,
-    pub(super) detector: FailureDetector,
-    pub(super) wants: Wants,
-}
-
-impl PeerState {
-    /// Whether this node has a connection to the peer, or is dialling it.
-    fn is_awaited(&self) -> bool {
-        self.link.is_connected() || self.dial.is_dialling()
-    }
+/// The state of a peer from which nothing arrives.
+#[derive(Clone, Copy, Debug)]
+pub struct Outage {
+    /// The time since the peer was last heard.
+    pub silent: Duration,
+    /// Whether this node has a connection to the peer, or is dialling it. If not, the peer may have been back for long.
+    pub is_awaited: bool,
+    /// Whether the peer ended its last connection with a graceful shutdown.
+    pub has_left: bool,
 }
 
 impl std::fmt::Debug for Peer {
@@ -180,30 +170,31 @@ impl Peer {
         others: Weak<dyn OtherPeers>,
     ) -> Arc<Self> {
         let span = info_span!(parent: &shared.span, "peer", %id);
+        let current = Arc::new(CurrentConnection::default());
+        let log = Arc::new(PeerLog::new(id, shared.clone()));
+        let fewer_lanes = Arc::new(Notify::new());
+
         Arc::new(Self {
             id,
             known_since,
-            shared,
-            others,
-            state: Mutex::default(),
+            shared: shared.clone(),
+            others: others.clone(),
+            log: log.clone(),
+            span,
+            counters: Arc::default(),
             transition_lock: Mutex::default(),
-            outbox: ArcSwapOption::empty(),
-            up: watch::Sender::new(ConnectionNumber::NONE),
-            incoming: Mutex::default(),
+            state: Mutex::default(),
+            current: current.clone(),
+            streams: PeerStreams::new(id, shared.clone(), others, current.clone()),
+            requests: PeerRequests::new(current.clone(), shared.config.limits.questions),
+            incoming: IncomingLanes::new(id, shared, current, log, fewer_lanes.clone()),
+            deferred: DeferredWork::default(),
+            sender_requests: SenderRequests::default(),
+            forward_dials: ForwardDials::default(),
+            relay_requests: RelayRequests::default(),
             listed: Notify::new(),
             used: Notify::new(),
-            fewer_lanes: Notify::new(),
-            requests: Mutex::default(),
-            sender_requests: SenderRequests::default(),
-            dialled_for_other: tokio::sync::Mutex::default(),
-            relaying: Arc::new(Semaphore::new(MAX_RELAYED_PARCELS)),
-            inboxes_to_flush: Mutex::default(),
-            idle_lanes: Mutex::default(),
-            lanes_to_replace: Mutex::default(),
-            late_answered: Changes::default(),
-            counters: Arc::default(),
-            log: LogLimit::default(),
-            span,
+            fewer_lanes,
         })
     }
 
@@ -215,21 +206,24 @@ impl Peer {
         self.shared.spawn_in(&self.span, task)
     }
 
-    /// Counts a log line of this kind. Returns `Some` if it may be written, with the number of lines that were
-    /// suppressed before it. Peers that are not in the membership view share one limit, as an attacker can use any
-    /// number of ids.
+    /// Counts a log line of this kind. Returns `Some` if it [may be written](PeerLog::pass).
     pub(super) fn may_log(&self, kind: &'static str) -> Option<Held> {
-        let is_listed = self.shared.view.borrow().nodes.contains_key(&self.id);
-        if !is_listed {
-            return self.shared.log.pass(kind);
-        }
+        self.log.pass(kind)
+    }
 
-        let held = self.log.pass(kind);
-        if held.is_none() {
-            // The node later logs how many lines it has suppressed, and looks only at these peers.
-            self.shared.noisy.lock().insert(self.id);
-        }
-        held
+    /// The address to dial. `None` if it is not known yet.
+    pub(super) fn addr(&self) -> Option<Addr> {
+        self.state.lock().addr().cloned()
+    }
+
+    pub(super) fn has_addr(&self, addr: &Addr) -> bool {
+        self.state.lock().addr() == Some(addr)
+    }
+
+    /// Sets the address to dial. Called when the membership view or a request of the membership names one, or when the
+    /// peer asks to be dialled.
+    pub(super) fn set_addr(&self, addr: &Addr) {
+        self.state.lock().set_addr(addr);
     }
 
     /// Handles a new entry in the membership view. Wakes the dialling task, because the address may have changed, and
@@ -241,87 +235,125 @@ impl Peer {
         self.listed.notify_one();
 
         let state = self.state.lock();
-        if let Some(known) = state.link.hello()
+        if let Some(known) = state.link().hello()
             && known.boot != listed.boot
             && known.incarnation < listed.incarnation
         {
-            state.link.close();
+            state.link().close();
         }
+    }
+
+    /// Waits until the membership view has a [new entry](Self::on_listed) for the peer. For the dialling task alone.
+    pub(super) fn listed(&self) -> Notified<'_> {
+        self.listed.notified()
     }
 
     /// The number of the current or last connection.
     pub(super) fn connection(&self) -> ConnectionNumber {
-        self.state.lock().link.connection()
+        self.state.lock().link().connection()
     }
 
     /// The outbox of the current connection.
     pub(crate) fn outbox(&self) -> Option<Arc<Outbox>> {
-        self.outbox.load_full()
+        self.current.outbox()
     }
 
     /// The outbox of the current connection, unless that connection is relayed.
     pub(super) fn direct_outbox(&self) -> Option<Arc<Outbox>> {
         // The outbox is read first: a connection is marked as relayed before its outbox is published.
         let outbox = self.outbox()?;
-        let relayed = self.state.lock().link.last_relayed();
+        let relayed = self.state.lock().link().last_relayed();
         (outbox.connection != relayed).then_some(outbox)
-    }
-
-    /// The outbox of `connection`, if that is the current one.
-    pub(super) fn outbox_of(&self, connection: ConnectionNumber) -> Option<Arc<Outbox>> {
-        self.outbox().filter(|outbox| outbox.connection == connection)
-    }
-
-    /// Sends a control message in the current connection, if there is one.
-    pub(super) fn control(&self, control: Control) {
-        if let Some(outbox) = self.outbox() {
-            outbox.control(control);
-        }
-    }
-
-    /// Sends a control message in `connection`. Discards it if that is not the current one.
-    pub(super) fn control_in(&self, connection: ConnectionNumber, control: Control) {
-        if let Some(outbox) = self.outbox_of(connection) {
-            outbox.control(control);
-        }
     }
 
     /// Whether there is a connection to the peer.
     pub(crate) fn is_up(&self) -> bool {
-        *self.up.borrow() != ConnectionNumber::NONE
+        self.current.is_up()
     }
 
     /// Whether there is a connection to a process that advertises `addr`.
     pub(super) fn is_up_at(&self, addr: &Addr) -> bool {
-        self.is_up() && self.state.lock().link.hello().is_some_and(|hello| hello.addr == *addr)
+        self.is_up() && self.state.lock().link().hello().is_some_and(|hello| hello.addr == *addr)
     }
 
     /// Watches the number of the current connection.
     pub(crate) fn watch_up(&self) -> watch::Receiver<ConnectionNumber> {
-        self.up.subscribe()
+        self.current.watch()
+    }
+
+    /// Waits until there is a connection to the peer.
+    pub(super) async fn wait_until_up(&self) {
+        let mut up = self.watch_up();
+        // This cannot fail, because the peer owns the sending half.
+        let _connected = up.wait_for(|up| *up != ConnectionNumber::NONE).await;
+    }
+
+    /// Returns whether the current or last connection to this process of the peer is a direct one. So a process that
+    /// was connected directly until it ended still counts as direct.
+    ///
+    /// Without a connection, this dials the peer for a while, so that later calls know more. It waits for `patience` if
+    /// that connection would decide the answer.
+    pub(crate) async fn is_direct(self: &Arc<Self>, process: Boot, patience: Duration) -> bool {
+        let until = Instant::now() + self.shared.config.times.handshake;
+        self.dial_until(DialReason::Route, until);
+
+        if self.state.lock().link().is_direct_to(process) {
+            return true;
+        }
+
+        let _is_up = timeout(patience, self.wait_until_up()).await.is_ok();
+        self.state.lock().link().is_direct_to(process)
     }
 
     /// The process of the peer that this node was connected to last.
     pub(super) fn boot(&self) -> Option<Boot> {
-        self.state.lock().link.boot()
+        self.state.lock().link().boot()
     }
 
     /// Returns the peer's identity from its last handshake.
     pub(super) fn info(&self) -> Option<PeerInfo> {
-        self.state.lock().link.hello().map(info_of)
+        self.state.lock().link().hello().map(info_of)
+    }
+
+    /// Sends a request, now or as soon as there is a connection. The caller gets `RequestError::Unreachable` if a dial
+    /// fails before that, and `RequestError::Busy` at once if too many requests to the peer have no answer yet.
+    pub(super) fn send_request(self: &Arc<Self>, ask: Ask) {
+        let is_accepted = self.requests.push(ask);
+        if !is_accepted {
+            return;
+        }
+
+        self.send_waiting();
+        if !self.is_up() {
+            self.dial_if_wanted();
+        }
+    }
+
+    /// Sends the requests that wait for a connection, if there is one now.
+    pub(super) fn send_waiting(&self) {
+        self.requests.send_waiting();
+    }
+
+    /// Repeats a request until the peer has answered, so the caller needs a timeout.
+    pub(crate) async fn ask_about_senders(
+        self: &Arc<Self>,
+        at: &Addr,
+        request: &SenderRequest,
+    ) -> bool {
+        self.sender_requests.ask(self, at, request).await
     }
 
     /// When the last connection to the peer ended. `None` if there is one now, if one is needed, or if there never was
     /// one.
     pub(super) fn unused_since(&self) -> Option<Instant> {
         let state = self.state.lock();
-        if state.is_awaited() || !state.outgoing.is_empty() {
+        if state.is_awaited() || !state.outgoing().is_empty() {
             return None;
         }
-        let disconnected_at = state.link.disconnected_at()?;
+        let disconnected_at = state.link().disconnected_at()?;
         drop(state);
 
-        if self.requests.lock().has_waiting() {
+        if self.requests.has_waiting() {
             return None;
         }
         Some(disconnected_at)
@@ -333,33 +365,43 @@ impl Peer {
     pub(super) fn is_in_use(&self) -> bool {
         let state = self.state.lock();
         let is_needed =
-            state.is_awaited() || !state.outgoing.is_empty() || self.awaits_late_jobs(&state);
-        let is_given_up = state.link.is_given_up;
+            state.is_awaited() || !state.outgoing().is_empty() || self.awaits_late_jobs(&state);
+        let is_given_up = state.link().is_given_up();
         drop(state);
 
         // Tombstones are kept for a process that may ask for them. A peer that this node has given up has been
         // disconnected for so long that it has given up its lanes too, so only open lanes count then.
-        let incoming = self.incoming.lock();
         let has_incoming = if is_given_up {
-            incoming.open_count() > 0
+            self.incoming.counts().open > 0
         } else {
-            !incoming.is_empty()
+            !self.incoming.is_empty()
         };
-        drop(incoming);
 
-        is_needed || has_incoming || self.requests.lock().has_waiting()
+        is_needed || has_incoming || self.requests.has_waiting()
+    }
+
+    /// Whether the peer may still return to report a late job of one of its workers, or to receive such a report from
+    /// this node.
+    fn awaits_late_jobs(&self, state: &PeerState) -> bool {
+        let disconnected_at = state.link().disconnected_at();
+        let is_recent = disconnected_at.is_some_and(|at| at.elapsed() < LATE_JOBS_KEPT);
+        if !is_recent || state.detector().is_lost() {
+            return false;
+        }
+
+        !state.lost_jobs().is_empty() || self.incoming.has_late_jobs()
     }
 
     /// Whether there are open lanes from or to the peer.
     fn has_lanes(&self) -> bool {
-        let has_outgoing = !self.state.lock().outgoing.is_empty();
-        has_outgoing || self.incoming.lock().open_count() > 0
+        let has_outgoing = !self.state.lock().outgoing().is_empty();
+        has_outgoing || self.incoming.counts().open > 0
     }
 
     /// Called when a lane was opened. Ends the slow heartbeats of an idle connection, because both nodes must detect
     /// each other's silence quickly from now on.
-    pub(super) fn on_used(&self) {
-        if self.state.lock().heartbeats.sent_idle() {
+    fn on_used(&self) {
+        if self.state.lock().heartbeats().sent_idle() {
             self.used.notify_one();
         }
     }
@@ -367,40 +409,79 @@ impl Peer {
     /// Publishes the state of the connection to the membership, if the peer was ever connected.
     fn publish(&self) {
         let state = self.state.lock();
-        let Some(boot) = state.link.boot() else {
+        let Some(link) = state.link_state() else {
             return;
         };
 
-        let link = LinkState {
-            boot,
-            alive: state.link.is_heard(),
-            version: state.heartbeats.version(),
-            round_trip: state.heartbeats.round_trip(),
-        };
         // The lock is still held, so that an older state cannot replace a newer one.
         self.shared.publish(self.id, link);
     }
 
-    /// Registers an inbox whose pending acknowledgements are sent at the next heartbeat, or when the connection ends.
-    /// Returns false without a connection.
-    pub(super) fn flush_at_heartbeat(&self, inbox: &Weak<Inbox>) -> bool {
-        // The connection is checked under the lock of the list. If it ends after the check, the flush that follows its
-        // end finds the inbox.
-        let mut inboxes_to_flush = self.inboxes_to_flush.lock();
-        let is_connected = self.outbox().is_some();
-        if is_connected {
-            inboxes_to_flush.push(inbox.clone());
-        }
-        is_connected
+    /// The moving average of the round trips to the peer. `None` before the first one.
+    pub(crate) fn round_trip(&self) -> Option<Duration> {
+        self.counters.round_trips.lock().smoothed
     }
 
-    /// Makes the inboxes that were registered for the next heartbeat to this peer send their pending acknowledgements,
-    /// to all sending nodes.
-    fn flush_inboxes(&self) {
-        let inboxes_to_flush = std::mem::take(&mut *self.inboxes_to_flush.lock());
-        for inbox in inboxes_to_flush.iter().filter_map(Weak::upgrade) {
-            inbox.flush_acks();
+    /// Returns how long the peer has been silent, or `None` if it is not silent, or was never connected or dialled.
+    pub(crate) fn silence(&self) -> Option<Duration> {
+        self.state.lock().detector().presumption().silence()
+    }
+
+    /// Describes the silence of the peer, so that one which is missed can be told from one that has left, or that
+    /// nobody needs. Returns `None` if the peer is not silent, or was never connected or dialled.
+    pub(crate) fn outage(&self) -> Option<Outage> {
+        let state = self.state.lock();
+        Some(Outage {
+            silent: state.detector().presumption().silence()?,
+            is_awaited: state.is_awaited(),
+            has_left: state.link().has_left(),
+        })
+    }
+
+    /// Whether the connection is relayed, although the two processes were connected directly before. That tells a
+    /// broken network from a firewall.
+    pub(crate) fn is_detoured(&self) -> bool {
+        self.state.lock().link().is_detoured()
+    }
+
+    /// The metrics of the connection to the peer, and of the lanes in both directions.
+    pub(crate) fn metrics(&self) -> PeerMetrics {
+        let queue = self.outbox().map(|outbox| outbox.metrics());
+        let incoming = self.incoming.counts();
+        let is_wanted = self.is_wanted();
+
+        let state = self.state.lock();
+        // A peer that nobody has tried to reach for long is not shown as silent: it may have been back for hours.
+        let silence = state.detector().presumption().silence();
+        let silent =
+            silence.filter(|silent| state.is_awaited() || *silent < self.shared.config.times.lane);
+
+        let counters = &self.counters;
+        PeerMetrics {
+            addr: state.addr().cloned(),
+            up: state.link().is_connected(),
+            // A request fails at the first failed dial, and the dialling task covers the time until the next one.
+            needed: is_wanted || state.is_running(Task::Dial),
+            suspect: state.link().is_connected() && state.link().is_suspect(),
+            silent,
+            sent: counters.sent.read(),
+            received: counters.received.read(),
+            round_trips: counters.round_trips.lock().clone(),
+            links: counters.links.read(),
+            cuts: counters.cuts.read(),
+            dials_failed: counters.dials_failed.read(),
+            protocol_errors: counters.protocol_errors.read(),
+            given_up: counters.given_up.load(Ordering::Relaxed),
+            queue: queue.unwrap_or_default(),
+            lanes_out: state.outgoing().len(),
+            lanes_in: incoming.open,
+            lanes_over: incoming.tombstones,
         }
+    }
+
+    #[cfg(test)]
+    pub(super) fn streams(&self) -> &PeerStreams {
+        &self.streams
     }
 }
 

@@ -16,7 +16,12 @@ use std::{
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
 
-use super::{Peer, Shared, Source, call_back::OtherPeers, relay::Circuits, tree::Streams};
+use super::{
+    Peer, Shared, Source,
+    call_back::OtherPeers,
+    relay::{Circuits, Relay, replace_relayed},
+    tree::Streams,
+};
 use crate::{Addr, Boot, Connection, Namespace, NodeEntry, NodeId, View};
 
 /// How long a refused copy of a peer counts as running. It dials again within a few seconds.
@@ -399,8 +404,8 @@ impl OtherPeers for Peers {
                 && peer.is_up()
                 && peer.direct_outbox().is_none()
             {
-                peer.log_relayed(&through);
-                peer.replace_relayed().await;
+                Relay(&through).log_connected(&peer);
+                replace_relayed(&peer).await;
             }
         });
     }

@@ -17,7 +17,7 @@ use std::{
 use bytes::{BufMut, Bytes, BytesMut};
 use parking_lot::Mutex;
 use tokio::{
-    sync::oneshot,
+    sync::{Semaphore, oneshot},
     time::{Instant, timeout, timeout_at},
 };
 use tracing::{debug, info};
@@ -44,7 +44,7 @@ const REQUEST_HEADER: usize = 9;
 
 /// The maximum number of one peer's parcels that this node forwards at a time, so that they do not delay the
 /// membership's requests.
-pub(super) const MAX_RELAYED_PARCELS: usize = 64;
+const MAX_RELAYED_PARCELS: usize = 64;
 /// The first and the longest pause between attempts to replace a relayed connection by a direct one.
 const DIRECT_RETRY_BACKOFF: (Duration, Duration) =
     (Duration::from_secs(2), Duration::from_secs(60));
@@ -109,6 +109,24 @@ impl RelayRequest {
         parcel.encode(&mut bytes);
         bytes.freeze()
     }
+
+    /// Sends the request to `peer`. Returns whether the parcel in it was read at its destination. Returns false at once
+    /// if there is no connection.
+    async fn send(self, peer: &Arc<Peer>) -> bool {
+        if peer.outbox().is_none() {
+            return false;
+        }
+        let Some(at) = peer.addr() else {
+            return false;
+        };
+
+        let (reply, answered) = oneshot::channel();
+        let deadline = Instant::now() + peer.shared.config.times.lane;
+        peer.send_request(Ask { to: peer.id, at, body: self.encode(), deadline, reply });
+
+        let response = timeout_at(deadline, answered).await;
+        matches!(response, Ok(Ok(Ok(body))) if body == answer(true))
+    }
 }
 
 /// Encodes the answer: whether the parcel was read.
@@ -116,138 +134,138 @@ fn answer(done: bool) -> Bytes {
     Bytes::copy_from_slice(&[u8::from(done)])
 }
 
-impl Peer {
-    /// Sends a request to this peer. Returns whether the parcel in it was read at its destination. Returns false at
-    /// once if there is no connection.
-    async fn request_relay(self: &Arc<Self>, request: RelayRequest) -> bool {
-        if self.outbox().is_none() {
-            return false;
-        }
-        let Some(at) = self.addr() else {
-            return false;
-        };
+/// A peer that passes on the frames between this node and a third one.
+#[derive(Clone, Copy)]
+pub(super) struct Relay<'a>(pub(super) &'a Arc<Peer>);
 
-        let (reply, answered) = oneshot::channel();
-        let deadline = Instant::now() + self.shared.config.times.lane;
-        self.send_request(Ask { to: self.id, at, body: request.encode(), deadline, reply });
-
-        let response = timeout_at(deadline, answered).await;
-        matches!(response, Ok(Ok(Ok(body))) if body == answer(true))
-    }
-
-    /// Whether this peer may relay frames of other nodes. A relay can read the frames and asserts who sent them. With
+impl Relay<'_> {
+    /// Whether the peer may relay frames of other nodes. A relay can read the frames and asserts who sent them. With
     /// certificates, only founders, the nodes with a vote, are trusted with that, since each can become the leader and
     /// change the view anyway.
-    fn may_relay(&self) -> bool {
-        !self.shared.has_certificates.load(Relaxed) || self.shared.founders().contains(&self.id)
+    fn is_trusted(self) -> bool {
+        let Self(relay) = self;
+        !relay.shared.has_certificates.load(Relaxed) || relay.shared.founders().contains(&relay.id)
     }
 
-    /// Connects to this peer through another one. Returns whether there is a connection afterwards, which may also have
-    /// come about in another way.
-    pub(super) async fn connect_through(self: &Arc<Self>, through: &Arc<Self>) -> bool {
-        let Some(addr) = self.shared.listed_at(self.id) else {
+    /// Connects to `peer` through the relay. Returns whether there is a connection afterwards, which may also have come
+    /// about in another way.
+    pub(super) async fn connect_to(self, peer: &Arc<Peer>) -> bool {
+        let Self(through) = self;
+        let Some(addr) = peer.shared.listed_at(peer.id) else {
             return false;
         };
-        if !through.may_relay() {
+        if !self.is_trusted() {
             return false;
         }
-        let Some(peers) = self.others.upgrade() else {
+        let Some(peers) = peer.others.upgrade() else {
             return false;
         };
 
-        let id = CircuitId { dialler: self.shared.me.id, number: self.shared.unique_number() };
-        let (circuit, connection) = connect(id, self.id, &addr, through.clone());
+        let id = CircuitId { dialler: peer.shared.me.id, number: peer.shared.unique_number() };
+        let (circuit, connection) = connect(id, peer.id, &addr, through.clone());
         peers.circuits().add(id, &circuit);
         // From here on, only the connection keeps the circuit alive.
         drop(circuit);
         drop(peers);
 
-        let attempt = self.state.lock().link.ranks.next_attempt();
-        let mine = Hello { wanted: Some(self.id), ..self.shared.hello(attempt) };
+        let attempt = peer.next_attempt();
+        let mine = Hello { wanted: Some(peer.id), ..peer.shared.hello(attempt) };
         // A relayed connection has no certificate to compare with the peer's address in the view.
         let greeting = exchange_hello(connection, &mine, |_| None);
-        let greeted = timeout(self.shared.config.times.handshake, greeting).await;
+        let greeted = timeout(peer.shared.config.times.handshake, greeting).await;
         let (hello, connection) = match greeted {
-            Ok(Ok((hello, connection))) if hello.node == self.id => (hello, connection),
+            Ok(Ok((hello, connection))) if hello.node == peer.id => (hello, connection),
             Ok(Err(error)) => {
-                debug!(peer = %self.id, through = %through.id, %error, "no connection through this node");
-                return self.is_up();
+                debug!(peer = %peer.id, through = %through.id, %error, "no connection through this node");
+                return peer.is_up();
             }
             // Another node has answered, or none in time.
-            Ok(Ok(_)) | Err(_) => return self.is_up(),
+            Ok(Ok(_)) | Err(_) => return peer.is_up(),
         };
 
-        let rank = Rank { attempt, dialler: self.shared.me.id };
-        let Ok(established) = self.establish_on(Path::Relayed, &hello, rank) else {
-            return self.is_up();
+        let rank = Rank { attempt, dialler: peer.shared.me.id };
+        let Ok(established) = peer.establish_on(Path::Relayed, &hello, rank) else {
+            return peer.is_up();
         };
-        self.log_relayed(through);
-        self.start_dialled(established, connection);
+        self.log_connected(peer);
+        peer.start_dialled(established, connection);
 
-        let peer = self.clone();
-        self.shared.spawn_until_stopped(async move { peer.replace_relayed().await });
+        let relayed = peer.clone();
+        peer.shared.spawn_until_stopped(async move { replace_relayed(&relayed).await });
         true
     }
 
-    /// Logs that the peer is connected through a relay.
-    pub(super) fn log_relayed(&self, through: &Self) {
-        if let Some(held) = self.may_log("relay") {
+    /// Logs that `peer` is connected through the relay.
+    pub(super) fn log_connected(self, peer: &Peer) {
+        let Self(through) = self;
+        if let Some(held) = peer.may_log("relay") {
             let suppressed = held.lines();
             let addr = through.addr();
             let addr = addr.as_ref().map(tracing::field::display);
             info!(
-                peer = %self.id, through = %through.id, addr, suppressed,
+                peer = %peer.id, through = %through.id, addr, suppressed,
                 "neither node can dial the other: messages go through a third one"
             );
         }
     }
 
-    /// Tries from time to time to replace the current connection, which is relayed, by a direct one. Returns when the
-    /// relayed connection has ended. Both ends of the connection run this.
-    pub(super) async fn replace_relayed(self: &Arc<Self>) {
-        let connection = self.connection();
-        let mut up = self.watch_up();
-        let (first_pause, longest_pause) = DIRECT_RETRY_BACKOFF;
-        let mut backoff = Backoff::new(first_pause, longest_pause, self.shared.random());
-
-        loop {
-            let pause = backoff.next_wait();
-            let has_ended = timeout(pause, up.wait_for(|up| *up != connection)).await.is_ok();
-            if has_ended {
-                break;
-            }
-            if let Some(addr) = self.addr() {
-                // If the dial succeeds, its connection replaces the relayed one.
-                let _blocked = self.dial_once(&addr).await;
-            }
+    /// Returns the circuit for a parcel of the node `from`, which the relay has passed on. The first parcel of a
+    /// circuit creates it, and begins the handshake. `None` if the parcel is not acceptable.
+    fn circuit_for(self, from: NodeId, parcel: &Parcel) -> Option<Arc<Circuit>> {
+        let Self(through) = self;
+        let id = parcel.circuit;
+        let peers = through.others.upgrade()?;
+        if let Some(known) = peers.circuits().get(id) {
+            // No third node may add parcels to a circuit.
+            return (known.far == from).then_some(known);
         }
 
-        // Perhaps the network was only down, and this node can dial the peer now. The mark makes it try that once.
-        self.state.lock().detector.mark_port_doubtful();
-    }
+        // Only a node in the view may begin a circuit, in its own name, and through a relay that is trusted.
+        let addr = through.shared.listed_at(from)?;
+        if id.dialler != from || !self.is_trusted() {
+            return None;
+        }
 
-    /// Handles a relay request of this peer. It is confirmed once the parcel was read. Any other outcome, also dropping
+        let (circuit, connection) = connect(id, from, &addr, through.clone());
+        peers.circuits().add(id, &circuit);
+        peers.accept_relayed(connection, from, through.clone());
+        Some(circuit)
+    }
+}
+
+/// Carries out the relay requests of one peer, and limits how many of its parcels this node forwards at a time.
+pub(super) struct RelayRequests {
+    permits: Arc<Semaphore>,
+}
+
+impl Default for RelayRequests {
+    fn default() -> Self {
+        Self { permits: Arc::new(Semaphore::new(MAX_RELAYED_PARCELS)) }
+    }
+}
+
+impl RelayRequests {
+    /// Handles a relay request of `peer`. It is confirmed once the parcel was read. Any other outcome, also dropping
     /// `reply`, breaks the circuit at the end that has sent the parcel.
-    pub(super) fn on_relay_request(
-        self: &Arc<Self>,
+    pub(super) fn handle(
+        &self,
+        peer: &Arc<Peer>,
         request: RelayRequest,
         reply: oneshot::Sender<Bytes>,
     ) {
-        let Some(peers) = self.others.upgrade() else {
+        let Some(peers) = peer.others.upgrade() else {
             return;
         };
 
         match request {
             RelayRequest::Forward(to, parcel) => {
-                let Ok(permit) = self.relaying.clone().try_acquire_owned() else {
+                let Ok(permit) = self.permits.clone().try_acquire_owned() else {
                     return;
                 };
-                let from = self.id;
-                self.shared.spawn_until_stopped(async move {
+                let from = peer.id;
+                peer.shared.spawn_until_stopped(async move {
                     let delivered = match peers.get(to) {
-                        Some(target) => {
-                            target.request_relay(RelayRequest::Deliver(from, parcel)).await
-                        }
+                        Some(target) => RelayRequest::Deliver(from, parcel).send(&target).await,
                         None => false,
                     };
                     let _gone = reply.send(answer(delivered));
@@ -255,32 +273,34 @@ impl Peer {
                 });
             }
             RelayRequest::Deliver(from, parcel) => {
-                if let Some(circuit) = self.circuit_for(from, &parcel) {
+                if let Some(circuit) = Relay(peer).circuit_for(from, &parcel) {
                     circuit.deliver(parcel, reply);
                 }
             }
         }
     }
+}
 
-    /// Returns the circuit for a parcel of the node `from`, which this peer has relayed. The first parcel of a circuit
-    /// creates it, and begins the handshake. `None` if the parcel is not acceptable.
-    fn circuit_for(self: &Arc<Self>, from: NodeId, parcel: &Parcel) -> Option<Arc<Circuit>> {
-        let id = parcel.circuit;
-        let peers = self.others.upgrade()?;
-        if let Some(known) = peers.circuits().get(id) {
-            // No third node may add parcels to a circuit.
-            return (known.far == from).then_some(known);
+/// Tries from time to time to replace the current connection, which is relayed, by a direct one. Returns when the
+/// relayed connection has ended. Both ends of the connection run this.
+pub(super) async fn replace_relayed(peer: &Arc<Peer>) {
+    let connection = peer.connection();
+    let mut up = peer.watch_up();
+    let (first_pause, longest_pause) = DIRECT_RETRY_BACKOFF;
+    let mut backoff = Backoff::new(first_pause, longest_pause, peer.shared.random());
+
+    loop {
+        let pause = backoff.next_wait();
+        let has_ended = timeout(pause, up.wait_for(|up| *up != connection)).await.is_ok();
+        if has_ended {
+            break;
         }
-
-        // Only a node in the view may begin a circuit, in its own name, and through a relay that is trusted.
-        let addr = self.shared.listed_at(from)?;
-        if id.dialler != from || !self.may_relay() {
-            return None;
+        if let Some(addr) = peer.addr() {
+            // If the dial succeeds, its connection replaces the relayed one.
+            let _blocked = peer.dial_once(&addr).await;
         }
-
-        let (circuit, connection) = connect(id, from, &addr, self.clone());
-        peers.circuits().add(id, &circuit);
-        peers.accept_relayed(connection, from, self.clone());
-        Some(circuit)
     }
+
+    // Perhaps the network was only down, and this node can dial the peer now. The mark makes it try that once.
+    peer.mark_port_doubtful();
 }

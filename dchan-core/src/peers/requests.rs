@@ -10,11 +10,12 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::{BufMut, Bytes, BytesMut};
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use super::{Peer, SenderRequest, call_back::CallBackRequest, relay::RelayRequest};
+use super::current::CurrentConnection;
 use crate::{
-    Ask, Breach, ErrorKind, Frame, LaneId, Question, RequestError, Requests,
+    Ask, Breach, ErrorKind, Frame, LaneId, RequestError, Requests,
     id::ConnectionNumber,
     link::{Outbox, ProtocolError},
     wire::CHUNK,
@@ -33,7 +34,142 @@ const NO_ANSWER: u8 = 4;
 /// Set in the kind if more parts follow.
 const MORE_PARTS: u8 = 0x80;
 
-/// The open requests from and to one peer.
+/// The open requests from and to one peer. It touches only the outbox of the current connection, and does not know what
+/// a request means.
+pub(super) struct PeerRequests {
+    current: Arc<CurrentConnection>,
+    /// How many requests may be without an answer, in each direction.
+    limit: usize,
+    table: Mutex<RequestTable>,
+}
+
+/// Answers one request of the peer, in the connection that has brought it.
+pub(super) struct Responder {
+    outbox: Arc<Outbox>,
+    id: u64,
+}
+
+impl PeerRequests {
+    pub(super) fn new(current: Arc<CurrentConnection>, limit: usize) -> Self {
+        Self { current, limit, table: Mutex::default() }
+    }
+
+    /// Adds a request to those that [wait](Self::send_waiting). If too many have no answer yet, fails it with
+    /// [`RequestError::Busy`] and returns `false`.
+    #[must_use]
+    pub(super) fn push(&self, ask: Ask) -> bool {
+        let mut table = self.table.lock();
+        let unanswered = table.prune();
+        if unanswered >= self.limit {
+            let _gone = ask.reply.send(Err(RequestError::Busy));
+            return false;
+        }
+        table.waiting.push(ask);
+        true
+    }
+
+    /// Sends the requests that wait for a connection, if there is one now.
+    pub(super) fn send_waiting(&self) {
+        // The outbox is read under the lock. If it is replaced afterwards, the requests are open by then, and fail.
+        let mut table = self.table.lock();
+        if let Some(outbox) = self.current.outbox() {
+            table.send_waiting(&outbox);
+        }
+    }
+
+    /// Whether a request waits for a connection, and its caller still waits for the answer.
+    pub(super) fn has_waiting(&self) -> bool {
+        self.table.lock().waiting.iter().any(|ask| !ask.reply.is_closed())
+    }
+
+    /// Fails all requests that wait for a connection, as dialling has failed.
+    pub(super) fn on_unreachable(&self, kind: ErrorKind, reason: &str) {
+        let mut table = self.table.lock();
+        for Ask { at, reply, .. } in table.waiting.drain(..) {
+            let reason = reason.to_owned();
+            let _gone = reply.send(Err(RequestError::Unreachable { at, kind, reason }));
+        }
+    }
+
+    /// Replaces the outbox of the current connection, and fails the requests that were sent in the old one. Both happen
+    /// under the lock, so that no request is sent in the new connection and then failed with the old one.
+    pub(super) fn replace_outbox(&self, outbox: Option<Arc<Outbox>>) {
+        let mut table = self.table.lock();
+        self.current.set_outbox(outbox);
+        table.on_down();
+    }
+
+    /// Handles a part of a request or of a response. A complete response goes to its caller. A complete request is
+    /// returned to be answered, unless too many are being answered already.
+    pub(super) fn on_frame(
+        &self,
+        connection: ConnectionNumber,
+        payload: &Bytes,
+    ) -> Result<Option<(Bytes, Responder)>, ProtocolError> {
+        let Some(&[id @ .., kind]) = payload.first_chunk::<HEADER>() else {
+            let what = format!("a request frame of {} bytes: expected {HEADER}", payload.len());
+            return Err(ProtocolError::new(Breach::Undecodable, what));
+        };
+        let id = u64::from_le_bytes(id);
+
+        let mut table = self.table.lock();
+        // Parts that arrive late from an older connection must not mix with those of this one.
+        let Some(outbox) = self.current.outbox_of(connection) else {
+            return Ok(None);
+        };
+        table.count_frame();
+        let Some(body) = table.reassemble(id, kind, payload.slice(HEADER..))? else {
+            return Ok(None);
+        };
+
+        // This was the last part, so `kind` is without `MORE_PARTS`.
+        if kind != REQUEST {
+            return table.on_answer(id, kind, body).map(|()| None);
+        }
+        let is_busy = table.answering >= self.limit;
+        drop(table);
+
+        let responder = Responder { outbox, id };
+        if is_busy {
+            responder.refuse();
+            return Ok(None);
+        }
+        Ok(Some((body, responder)))
+    }
+
+    /// Counts a request of the peer against the limit, until its answer is [finished](Self::finish_answer).
+    pub(super) fn begin_answer(&self) {
+        self.table.lock().answering += 1;
+    }
+
+    /// Sends the answer to a request of the peer, or says that there will be none.
+    pub(super) fn finish_answer(&self, responder: Responder, answer: Option<Bytes>) {
+        // The peer would take an answer above the limit for a protocol violation.
+        let answer = answer.filter(|answer| answer.len() <= Requests::MAX);
+        self.table.lock().answering -= 1;
+
+        let Responder { outbox, id } = responder;
+        match answer {
+            Some(answer) => outbox.frames(frames(id, RESPONSE, &answer)),
+            None => outbox.frames(frames(id, NO_ANSWER, &[])),
+        }
+    }
+
+    /// Returns how busy the request lane has been since the last call, in frames. Each heartbeat decides by this
+    /// whether a connection without lanes is idle.
+    pub(super) fn take_recent_frames(&self) -> u32 {
+        std::mem::take(&mut self.table.lock().recent_frames)
+    }
+}
+
+impl Responder {
+    /// Tells the peer that this node has too many open requests.
+    pub(super) fn refuse(self) {
+        self.outbox.frames(frames(self.id, BUSY, &[]));
+    }
+}
+
+/// What is under the lock of [`PeerRequests`].
 #[derive(Debug, Default)]
 pub(crate) struct RequestTable {
     /// The number of this node's next request.
@@ -59,17 +195,6 @@ struct Partial {
 }
 
 impl RequestTable {
-    /// Whether a request waits for a connection, and its caller still waits for the answer.
-    pub(super) fn has_waiting(&self) -> bool {
-        self.waiting.iter().any(|ask| !ask.reply.is_closed())
-    }
-
-    /// Returns how busy the request lane has been since the last call, in frames. Each heartbeat decides by this
-    /// whether a connection without lanes is idle.
-    pub(super) fn take_recent_frames(&mut self) -> u32 {
-        std::mem::take(&mut self.recent_frames)
-    }
-
     /// Counts a frame of the request lane. The count is not taken while the peer has lanes, which may be for years.
     fn count_frame(&mut self) {
         self.recent_frames = self.recent_frames.saturating_add(1);
@@ -114,7 +239,7 @@ impl RequestTable {
 
     /// Fails all requests that were sent and not answered, as the connection is gone. Whether the peer has received
     /// them is unknown.
-    pub(super) fn on_down(&mut self) {
+    fn on_down(&mut self) {
         self.partial = None;
         for reply in std::mem::take(&mut self.open).into_values() {
             let _gone = reply.send(Err(RequestError::Broken));
@@ -164,117 +289,6 @@ impl RequestTable {
         self.partial = Some(partial);
         Ok(None)
     }
-
-    /// Fails all requests that wait for a connection, as dialling has failed.
-    pub(super) fn on_unreachable(&mut self, kind: ErrorKind, reason: &str) {
-        for Ask { at, reply, .. } in self.waiting.drain(..) {
-            let reason = reason.to_owned();
-            let _gone = reply.send(Err(RequestError::Unreachable { at, kind, reason }));
-        }
-    }
-}
-
-impl Peer {
-    /// Sends a request, now or as soon as there is a connection. The caller gets [`RequestError::Unreachable`] if a
-    /// dial fails before that, and [`RequestError::Busy`] at once if too many requests to the peer have no answer yet.
-    pub(super) fn send_request(self: &Arc<Self>, ask: Ask) {
-        let mut requests = self.requests.lock();
-        let unanswered = requests.prune();
-        if unanswered >= self.shared.config.limits.questions {
-            let _gone = ask.reply.send(Err(RequestError::Busy));
-            return;
-        }
-        requests.waiting.push(ask);
-        drop(requests);
-
-        self.send_waiting();
-        if !self.is_up() {
-            self.dial_if_wanted();
-        }
-    }
-
-    /// Sends the requests that wait for a connection, if there is one now.
-    pub(super) fn send_waiting(&self) {
-        // The outbox is read under the lock. If it is replaced afterwards, the requests are open by then, and fail.
-        let mut requests = self.requests.lock();
-        if let Some(outbox) = self.outbox() {
-            requests.send_waiting(&outbox);
-        }
-    }
-
-    /// Handles a part of a request or of a response. A complete request is answered, a complete response is returned to
-    /// the caller.
-    pub(super) fn on_request_frame(
-        self: &Arc<Self>,
-        connection: ConnectionNumber,
-        payload: Bytes,
-    ) -> Result<(), ProtocolError> {
-        let Some(&[id @ .., kind]) = payload.first_chunk::<HEADER>() else {
-            let what = format!("a request frame of {} bytes: expected {HEADER}", payload.len());
-            return Err(ProtocolError::new(Breach::Undecodable, what));
-        };
-        let id = u64::from_le_bytes(id);
-
-        let mut requests = self.requests.lock();
-        // Parts that arrive late from an older connection must not mix with those of this one.
-        let Some(outbox) = self.outbox_of(connection) else {
-            return Ok(());
-        };
-        requests.count_frame();
-        let Some(body) = requests.reassemble(id, kind, payload.slice(HEADER..))? else {
-            return Ok(());
-        };
-
-        // This was the last part, so `kind` is without `MORE_PARTS`.
-        if kind != REQUEST {
-            return requests.on_answer(id, kind, body);
-        }
-        let is_busy = requests.answering >= self.shared.config.limits.questions;
-        drop(requests);
-
-        if is_busy {
-            outbox.frames(frames(id, BUSY, &[]));
-        } else {
-            self.answer_request(outbox, id, body);
-        }
-        Ok(())
-    }
-
-    /// Answers a request in the connection that has brought it. This node handles requests to dial, to relay and
-    /// about senders, and the membership all others. The request is rejected if the queue of the membership is full.
-    fn answer_request(self: &Arc<Self>, outbox: Arc<Outbox>, id: u64, body: Bytes) {
-        let (reply, answer) = oneshot::channel();
-        if let Some(request) = CallBackRequest::decode(&body) {
-            self.on_call_back_request(request, reply);
-        } else if let Some(request) = RelayRequest::decode(&body) {
-            self.on_relay_request(request, reply);
-        } else if let Some(request) = SenderRequest::decode(&body) {
-            self.on_sender_request(&request, reply);
-        } else {
-            let queued = self.shared.questions.try_send(Question { from: self.id, body, reply });
-            if queued.is_err() {
-                outbox.frames(frames(id, BUSY, &[]));
-                return;
-            }
-        }
-
-        self.requests.lock().answering += 1;
-        let peer = self.clone();
-        self.spawn(async move {
-            // The peer would take an answer above the limit for a protocol violation.
-            let answer = tokio::select! {
-                biased;
-                answer = answer => answer.ok().filter(|answer| answer.len() <= Requests::MAX),
-                () = peer.shared.stopping.cancelled() => None,
-            };
-            peer.requests.lock().answering -= 1;
-
-            match answer {
-                Some(answer) => outbox.frames(frames(id, RESPONSE, &answer)),
-                None => outbox.frames(frames(id, NO_ANSWER, &[])),
-            }
-        });
-    }
 }
 
 /// Splits a request or an answer into frames. An empty body takes one frame too.
@@ -301,39 +315,40 @@ fn frames(id: u64, kind: u8, body: &[u8]) -> Vec<Frame> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{MemoryNetwork, NodeId, StaticMembership, link::Rank, node::tests::node as start};
+    use crate::{
+        MemoryNetwork, NodeId, StaticMembership,
+        link::{Endpoint, Rank},
+        node::tests::node as start,
+    };
+
+    const FIRST: ConnectionNumber = ConnectionNumber(1);
+    const SECOND: ConnectionNumber = ConnectionNumber(2);
 
     #[tokio::test(start_paused = true)]
     async fn what_an_older_connection_still_brings_is_no_part_of_a_question() {
         let (network, list) = (MemoryNetwork::new(1), StaticMembership::new());
         let node = start(&network, &list, "a:1").await;
         let peer = node.inner().peers.peer(NodeId(9), None);
-        let part = |id, kind| frames(id, kind, &Bytes::from_static(b"a")).remove(0).payload;
+        let part = |id, kind| frames(id, kind, &Bytes::from_static(b"a")).remove(0);
         for attempt in [1, 2] {
             let rank = Rank { attempt, dialler: NodeId(9) };
             peer.establish(&node.inner().shared.hello(1), rank).unwrap();
         }
-        peer.on_request_frame(ConnectionNumber(1), part(7, REQUEST | MORE_PARTS))
-            .unwrap();
-        peer.on_request_frame(ConnectionNumber(2), part(8, REQUEST)).unwrap();
-        peer.on_request_frame(ConnectionNumber(2), part(9, REQUEST | MORE_PARTS))
-            .unwrap();
-        peer.on_request_frame(ConnectionNumber(2), part(10, REQUEST)).unwrap_err();
+        peer.on_frame(FIRST, part(7, REQUEST | MORE_PARTS)).unwrap();
+        peer.on_frame(SECOND, part(8, REQUEST)).unwrap();
+        peer.on_frame(SECOND, part(9, REQUEST | MORE_PARTS)).unwrap();
+        peer.on_frame(SECOND, part(10, REQUEST)).unwrap_err();
         node.shutdown().await.unwrap();
     }
 
     #[tokio::test(start_paused = true)]
     async fn the_count_of_frames_does_not_overflow() {
-        let (network, list) = (MemoryNetwork::new(1), StaticMembership::new());
-        let node = start(&network, &list, "a:1").await;
-        let peer = node.inner().peers.peer(NodeId(9), None);
-        let rank = Rank { attempt: 1, dialler: NodeId(9) };
-        peer.establish(&node.inner().shared.hello(1), rank).unwrap();
+        let requests = PeerRequests::new(Arc::default(), 1);
+        requests.replace_outbox(Some(Arc::new(Outbox::new(FIRST, 1 << 20))));
 
-        peer.requests.lock().recent_frames = u32::MAX;
+        requests.table.lock().recent_frames = u32::MAX;
         let part = frames(7, REQUEST | MORE_PARTS, b"a").remove(0).payload;
-        peer.on_request_frame(ConnectionNumber(1), part).unwrap();
-        assert_eq!(peer.requests.lock().take_recent_frames(), u32::MAX);
-        node.shutdown().await.unwrap();
+        requests.on_frame(FIRST, &part).unwrap();
+        assert_eq!(requests.take_recent_frames(), u32::MAX);
     }
 }

@@ -3,21 +3,20 @@
 //! They go to every node of a cluster. Calls of a node service would leave lanes behind, and so keep all of these
 //! connections from becoming idle.
 
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 
-use bytes::Bytes;
 use tokio::{
     sync::{Semaphore, oneshot},
     time::{Instant, sleep},
 };
 
 use super::{Peer, SenderRequest};
-use crate::{Addr, Ask, RequestError, id::ConnectionNumber};
+use crate::{Addr, Ask, RequestError};
 
 /// How many requests to one peer are open at a time. They must leave room for those of the membership.
 const MAX_OPEN_REQUESTS: usize = 8;
 
-/// Limits the open requests to one peer.
+/// Lets the requests about senders to one peer take turns, and repeats each until it is answered.
 #[derive(Debug)]
 pub(super) struct SenderRequests {
     turns: Semaphore,
@@ -29,27 +28,21 @@ impl Default for SenderRequests {
     }
 }
 
-impl Peer {
+impl SenderRequests {
     /// Repeats a request until the peer has answered, so the caller needs a timeout.
-    pub(crate) async fn ask_about_senders(
-        self: &Arc<Self>,
-        at: &Addr,
-        request: &SenderRequest,
-    ) -> bool {
-        let _wanted = self.want_connection();
-        self.dial_if_wanted();
-        let _turn = self.sender_requests.turns.acquire().await;
+    pub(super) async fn ask(&self, peer: &Arc<Peer>, at: &Addr, request: &SenderRequest) -> bool {
+        let _wanted = peer.want_connection();
+        peer.dial_if_wanted();
+        let _turn = self.turns.acquire().await;
 
-        let times = self.shared.config.times;
-        let mut up = self.watch_up();
+        let times = peer.shared.config.times;
         loop {
-            // This cannot fail, because the peer owns the sending half.
-            let _connected = up.wait_for(|up| *up != ConnectionNumber::NONE).await.map(drop);
+            peer.wait_until_up().await;
 
             let (reply, answer) = oneshot::channel();
             let deadline = Instant::now() + times.lane;
-            self.send_request(Ask {
-                to: self.id,
+            peer.send_request(Ask {
+                to: peer.id,
                 at: at.clone(),
                 body: request.encode(),
                 deadline,
@@ -61,14 +54,6 @@ impl Peer {
                 // The connection has ended, or the peer is busy.
                 Err(_) => sleep(times.redial.0).await,
             }
-        }
-    }
-
-    /// Answers a request of the peer.
-    pub(super) fn on_sender_request(&self, request: &SenderRequest, reply: oneshot::Sender<Bytes>) {
-        if let Some(host) = self.shared.sender_host.get().and_then(Weak::upgrade) {
-            let answer = u8::from(host.answer(self.id, request));
-            let _gone = reply.send(Bytes::copy_from_slice(&[answer]));
         }
     }
 }

@@ -1,5 +1,5 @@
-//! The life of a peer's connections, in its order: a connection is established, served, and ends. If no other one
-//! follows in time, the lanes are given up. The last methods are for the shutdown of this node.
+//! The life of a peer's connections, in its order: a connection is wanted, dialled, established and served, and ends.
+//! If no other one follows in time, the lanes are given up. The last methods are for the shutdown of this node.
 //!
 //! The *outbox* is a connection's send queue. To *give up* a lane is to end it without an answer from its other end:
 //! unsent and at-least-once messages return to their router, and the outcome of the others is unknown.
@@ -10,13 +10,20 @@ use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 use tracing::{Instrument, debug, info, warn};
 
-use super::{Heartbeats, LostJobs, Peer, Port, link::NewConnection, out_lanes::GivenUpLane};
+use super::{
+    Peer,
+    state::{DialReason, GivenUpLane, NewConnection, Path, Task},
+};
 use crate::{
-    Breach, Connection,
+    Addr, Breach, Connection, ErrorKind,
     id::ConnectionNumber,
     inbox::LostSender,
     link::{DisconnectReason, InlineTask, Outbox, Rank, Session, Side, welcome},
     log::ErrorChain,
+    peers::{
+        dial::{DialError, Dialler, Found, dial_and_handshake},
+        incoming::RetiredLanes,
+    },
     wire::{Hello, Refusal},
 };
 
@@ -37,14 +44,157 @@ pub(in crate::peers) enum Role {
     Listener(Box<Hello>),
 }
 
-/// How the frames of a connection travel.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(in crate::peers) enum Path {
-    Direct,
-    /// Through a third node.
-    Relayed,
+/// Makes a connection to a peer [wanted](Peer::is_wanted) until it is dropped.
+pub(in crate::peers) struct WantedConnection(Arc<Peer>);
+
+impl Drop for WantedConnection {
+    fn drop(&mut self) {
+        self.0.state.lock().remove_guard();
+    }
 }
 
+/// Wanting a connection, and dialling.
+impl Peer {
+    /// Whether this node needs a connection to the peer: for lanes to it, for requests that wait, because the peer has
+    /// asked to be dialled or is needed as a relay or as the node that passes broadcasts on to this one, because a
+    /// worker here waits to hear whether a finished job counts, or because a receiver here must know whether the peer's
+    /// process has ended.
+    pub(in crate::peers) fn is_wanted(&self) -> bool {
+        let state = self.state.lock();
+        let is_wanted = state.wants_connection() || self.must_notice_loss(&state);
+        drop(state);
+
+        is_wanted || self.requests.has_waiting()
+    }
+
+    /// Makes a connection [wanted](Self::is_wanted) for as long as the result lives.
+    pub(in crate::peers) fn want_connection(self: &Arc<Self>) -> WantedConnection {
+        self.state.lock().add_guard();
+        WantedConnection(self.clone())
+    }
+
+    /// Makes a connection [wanted](Self::is_wanted) until `until`, and dials unless there is one.
+    pub(in crate::peers) fn dial_until(self: &Arc<Self>, reason: DialReason, until: Instant) {
+        self.state.lock().want_until(reason, until);
+        self.dial_if_wanted();
+    }
+
+    /// Forgets the peer's request to be dialled. Returns whether there was one.
+    pub(in crate::peers) fn take_call_back(&self) -> bool {
+        self.state.lock().take_call_back()
+    }
+
+    /// Starts a task that dials the peer, unless there is a connection, such a task, or no need for a connection.
+    pub(crate) fn dial_if_wanted(self: &Arc<Self>) {
+        if self.is_up() || !self.is_wanted() || self.shared.stopping.is_cancelled() {
+            return;
+        }
+
+        let is_first = self.state.lock().try_start(Task::Dial);
+        if !is_first {
+            // The running task checks again whether a connection is needed before it ends.
+            return;
+        }
+
+        let peer = self.clone();
+        self.spawn(async move {
+            let stopping = peer.shared.stopping.clone();
+            stopping.run_until_cancelled(Dialler::run(&peer)).await;
+            peer.state.lock().on_finished(Task::Dial);
+            peer.shared.may_forget_peer.notify_one();
+
+            // A connection may have become necessary just before the task ended.
+            if !stopping.is_cancelled() && !peer.is_up() && peer.is_wanted() {
+                peer.dial_if_wanted();
+            }
+        });
+    }
+
+    /// Dials the peer once, unless it is connected or was dialled for that lately, to forward another node's request.
+    pub(in crate::peers) async fn dial_for_other(self: &Arc<Self>, at: &Addr) {
+        self.forward_dials.dial(self, at).await;
+    }
+
+    /// Takes the attempt number for the next dial.
+    pub(in crate::peers) fn next_attempt(&self) -> u64 {
+        self.state.lock().next_attempt()
+    }
+
+    /// Dials the peer, performs the handshake, and starts to serve the connection.
+    pub(in crate::peers) async fn dial_once(
+        self: &Arc<Self>,
+        addr: &Addr,
+    ) -> Result<(), DialError> {
+        let attempt = self.next_attempt();
+        let dialled = dial_and_handshake(&self.shared, addr, attempt, Some(self.id)).await;
+        let (hello, connection) = match dialled {
+            Ok(connected) => connected,
+            Err(failed) => {
+                // The peer may have refused in favour of a connection that is dead. The next attempt must outrank it.
+                if let Found::Node(found) = &failed.found {
+                    self.state.lock().on_peer_attempt(found.attempt);
+                }
+                return Err(failed);
+            }
+        };
+        if hello.node != self.id {
+            let reason = format!("expected node {}, found {}", self.id, hello.node);
+            return Err(DialError::new(ErrorKind::Broken, reason));
+        }
+
+        let rank = Rank { attempt, dialler: self.shared.me.id };
+        let established = self
+            .establish(&hello, rank)
+            .map_err(|refusal| DialError::new(ErrorKind::Broken, refusal.to_string()))?;
+        self.start_dialled(established, connection);
+        Ok(())
+    }
+
+    /// Counts a failed dial. Tells the routers of the lanes if it is the first since the last connection. Otherwise
+    /// returns the label of the previous one.
+    pub(in crate::peers) fn on_dial_failed(&self, failed: &DialError) -> Option<&'static str> {
+        self.counters.dials_failed.count(failed.label);
+
+        let mut state = self.state.lock();
+        let previous = state.on_dial_failed(failed.label);
+        let lanes = if previous.is_none() {
+            state.outgoing().all()
+        } else {
+            Vec::new()
+        };
+        drop(state);
+
+        for lane in &lanes {
+            if let Some(owner) = lane.owner() {
+                owner.unreachable(lane);
+            }
+        }
+
+        previous
+    }
+
+    /// Fails the requests that wait for a connection, with the reason of a failed dial.
+    pub(in crate::peers) fn fail_waiting_requests(&self, failed: &DialError) {
+        self.requests.on_unreachable(failed.kind, &failed.reason);
+    }
+
+    /// The number of dials that have failed so far.
+    pub(in crate::peers) fn failed_dials(&self) -> u64 {
+        self.counters.dials_failed.read().values().sum()
+    }
+
+    /// Whether a dial has failed, and there was no connection since.
+    pub(in crate::peers) fn has_failed(&self) -> bool {
+        self.state.lock().has_failed()
+    }
+
+    /// The number of consecutive connections that ended immediately.
+    pub(in crate::peers) fn brief_connections(&self) -> u32 {
+        self.state.lock().link().brief_connections()
+    }
+}
+
+/// From the handshake on.
 impl Peer {
     /// As [`establish_on`](Self::establish_on), for a direct connection.
     pub(in crate::peers) fn establish(
@@ -61,7 +211,7 @@ impl Peer {
     ///
     /// # Errors
     ///
-    /// The [link](super::Link::establish) prefers the connection that it has.
+    /// The [state](super::PeerState::establish) prefers the connection that it has.
     pub(in crate::peers) fn establish_on(
         self: &Arc<Self>,
         path: Path,
@@ -71,42 +221,20 @@ impl Peer {
         let _transition = self.transition_lock.lock();
         let mut state = self.state.lock();
         let NewConnection { connection, cancel, is_new_process, is_replacement } =
-            state.link.establish(hello, rank, &self.shared.stopping)?;
-        if path == Path::Relayed {
-            state.link.on_relayed(connection);
-        }
+            state.establish(path, hello, rank, &self.shared)?;
         let outbox = Arc::new(Outbox::new(connection, self.shared.config.limits.link));
-
-        let had_failed_dial = state.dial.has_failed();
-        state.dial.on_connected(&hello.addr);
-        state.heartbeats = Heartbeats::default();
-        state.detector.presumption.reset();
 
         // The lanes of the old process are removed before anything is sent to the new one, whose lanes have the same
         // numbers.
-        let mut retired = Vec::new();
+        let mut retired = RetiredLanes::default();
         if is_new_process {
-            state.detector.on_new_process();
-            state.lost_jobs = LostJobs::default();
-            retired = self.incoming.lock().retire_up_to(connection.previous());
+            retired = self.incoming.retire_up_to(connection.previous());
         }
 
-        // The failure detector trusts a closed port only if this node has been able to dial the process before.
-        if rank.dialler == self.shared.me.id {
-            state.detector.port = match path {
-                Path::Direct => Port::Open,
-                // This node still cannot dial the peer, so a closed port shows nothing.
-                Path::Relayed => Port::Unreachable,
-            };
-        } else if had_failed_dial {
-            // The process is alive although a dial has failed, so what was known of its port may be outdated.
-            state.detector.port = Port::Untried;
-        }
-
-        self.set_outbox(Some(outbox.clone()));
+        self.requests.replace_outbox(Some(outbox.clone()));
         drop(state);
 
-        self.end_retired(retired);
+        self.incoming.end_retired(retired);
         if is_new_process {
             self.shared.process_lost.notify_waiters();
         }
@@ -114,10 +242,10 @@ impl Peer {
         // If the previous connection was replaced, `on_disconnected` will not clean up after it. So its incoming lanes
         // are detached here, and this node stops following the streams of broadcasts that began in it.
         self.detach_incoming();
-        self.drop_followers(connection.previous());
+        self.streams.drop_followers(connection.previous());
 
         self.reattach_lanes(&outbox);
-        self.up.send_replace(connection);
+        self.current.announce(connection);
         self.publish();
 
         let by = if rank.dialler == self.id { "accepted" } else { "dialled" };
@@ -132,22 +260,13 @@ impl Peer {
         Ok(Established { connection, outbox, cancel })
     }
 
-    /// Replaces the outbox, and fails the requests that were sent in the old connection. Both happen under the lock of
-    /// the requests, so that no request is sent in the new connection and then failed with the old one.
-    fn set_outbox(&self, outbox: Option<Arc<Outbox>>) {
-        let mut requests = self.requests.lock();
-        self.outbox.store(outbox);
-        requests.on_down();
-    }
-
     /// Attaches the outgoing lanes to a new connection, and ends those that lead to another process. Also queues the
     /// closing messages of lanes, in both directions, that the peer may have missed.
     fn reattach_lanes(self: &Arc<Self>, outbox: &Arc<Outbox>) {
         let mut state = self.state.lock();
-        let boot = state.link.boot();
-        state.outgoing.retain_given_up(boot);
-        let lanes = state.outgoing.all();
-        let given_up: Vec<_> = state.outgoing.given_up().cloned().collect();
+        let boot = state.link().boot();
+        let given_up = state.given_up_to_repeat();
+        let lanes = state.outgoing().all();
         drop(state);
 
         for lane in lanes {
@@ -160,7 +279,7 @@ impl Peer {
         }
 
         let outgoing_ends = given_up.into_iter().flat_map(GivenUpLane::into_frames).collect();
-        outbox.begin(self.late_jobs_and_ends(), outgoing_ends);
+        outbox.begin(self.incoming.late_jobs_and_ends(), outgoing_ends);
     }
 
     /// Sends the requests that have waited for a connection which this node has dialled, and starts to serve it.
@@ -249,10 +368,10 @@ impl Peer {
     }
 
     /// Closes `connection` if it is still the current one. A new one is established if it is needed.
-    pub(in crate::peers) fn disconnect(&self, connection: ConnectionNumber) {
+    pub(super) fn disconnect(&self, connection: ConnectionNumber) {
         let state = self.state.lock();
-        if state.link.connection() == connection {
-            state.link.close();
+        if state.link().connection() == connection {
+            state.link().close();
         }
     }
 
@@ -265,7 +384,7 @@ impl Peer {
         cause: &DisconnectReason,
     ) {
         // After `Bye`, it makes no difference how the peer closes the connection.
-        let has_left = self.state.lock().link.had_bye_in(connection) && cause.breach().is_none();
+        let has_left = self.state.lock().link().had_bye_in(connection) && cause.breach().is_none();
         let cause = if has_left { &DisconnectReason::Closed } else { cause };
         self.counters.cuts.count(cause.word());
         if let Some(kind) = cause.breach() {
@@ -274,21 +393,18 @@ impl Peer {
 
         let transition = self.transition_lock.lock();
         let mut state = self.state.lock();
-        if !state.link.is_connected_in(connection) {
+        if !state.link().is_connected_in(connection) {
             return;
         }
-        let now = Instant::now();
+        let is_cut = matches!(cause, DisconnectReason::Transport(_) | DisconnectReason::Ended);
         let (first_redial_pause, _) = self.shared.config.times.redial;
         // A connection that has lasted less than two such pauses counts as brief. Several in a row delay the next dial.
-        state.link.on_ended(now, 2 * first_redial_pause);
-        state.detector.presumption.on_silent(now);
-        let is_cut = matches!(cause, DisconnectReason::Transport(_) | DisconnectReason::Ended);
-        let cuts = state.link.count_cut(now, is_cut);
-        let lanes = state.outgoing.all();
+        let cuts = state.on_disconnected(2 * first_redial_pause, is_cut);
+        let lanes = state.outgoing().all();
         drop(state);
 
-        self.up.send_replace(ConnectionNumber::NONE);
-        self.set_outbox(None);
+        self.current.announce(ConnectionNumber::NONE);
+        self.requests.replace_outbox(None);
         self.log_disconnected(cause, has_left);
         if cuts >= MANY_CUTS {
             self.warn_of_cuts(cuts, cause);
@@ -297,15 +413,15 @@ impl Peer {
             lane.on_disconnected();
         }
         self.detach_incoming();
-        self.drop_followers(connection);
+        self.streams.drop_followers(connection);
         self.publish();
         drop(transition);
 
         // The work for the next heartbeat is done now, as there will be none. The inboxes may also owe acknowledgements
         // to other peers.
-        self.flush_inboxes();
+        self.deferred.flush_inboxes();
         if !self.shared.stopping.is_cancelled() {
-            self.replace_lanes();
+            self.deferred.replace_lanes();
             self.dial_if_wanted();
             self.spawn(self.clone().give_up_later(connection));
         }
@@ -313,7 +429,7 @@ impl Peer {
     }
 
     /// Counts a protocol violation, for the peer and for the whole node.
-    pub(in crate::peers) fn count_breach(&self, kind: Breach) {
+    pub(super) fn count_breach(&self, kind: Breach) {
         self.counters.protocol_errors.count(kind.name());
         self.shared.counters.breaches.count(kind.name());
         if kind.is_violation() {
@@ -361,9 +477,7 @@ impl Peer {
     /// Gives up all lanes from and to the peer if no connection is established within `times.lane` after the end of
     /// `connection`.
     async fn give_up_later(self: Arc<Self>, connection: ConnectionNumber) {
-        let mut up = self.watch_up();
-        let reconnecting =
-            timeout(self.shared.config.times.lane, up.wait_for(|up| *up != ConnectionNumber::NONE));
+        let reconnecting = timeout(self.shared.config.times.lane, self.wait_until_up());
         let reconnected = self.shared.stopping.run_until_cancelled(reconnecting).await;
         if let Some(Err(_elapsed)) = reconnected {
             self.give_up_if_still_down(connection);
@@ -375,11 +489,11 @@ impl Peer {
         // Held until everything is given up, so that a new connection does not attach lanes that are about to end.
         let _transition = self.transition_lock.lock();
         let mut state = self.state.lock();
-        if state.link.connection() != connection {
+        if state.link().connection() != connection {
             return;
         }
-        state.link.is_given_up = true;
-        let lanes = state.outgoing.len() + self.incoming.lock().open_count();
+        state.on_given_up();
+        let lanes = state.outgoing().len() + self.incoming.counts().open;
         drop(state);
 
         if lanes > 0 {
@@ -397,18 +511,18 @@ impl Peer {
 
     /// Gives up all lanes from and to the peer.
     pub(crate) fn give_up(&self) {
-        let lanes = self.state.lock().outgoing.all();
+        let lanes = self.state.lock().outgoing().all();
         for lane in &lanes {
             self.give_up_lane(lane);
         }
-        self.give_up_incoming(LostSender::MayAsk);
+        self.incoming.give_up(LostSender::MayAsk);
     }
 
     /// Waits until all lanes from and to the peer have ended and both nodes know how. Returns early if the peer is
     /// presumed gone, if there has been no connection for `times.silence`, or if there never was one.
     pub(crate) async fn wait_until_lanes_have_ended(self: &Arc<Self>) {
         // Without a connection, only a dial shows whether the peer is gone.
-        self.state.lock().detector.on_shutdown();
+        self.state.lock().on_shutdown();
         self.dial_if_wanted();
 
         let mut up = self.watch_up();
@@ -419,8 +533,8 @@ impl Peer {
 
             let is_over = {
                 let state = self.state.lock();
-                let have_ended = state.outgoing.is_empty() && self.incoming.lock().is_empty();
-                have_ended || state.detector.presumption.is_gone()
+                let have_ended = state.outgoing().is_empty() && self.incoming.is_empty();
+                have_ended || state.detector().presumption().is_gone()
             };
             if is_over {
                 return;
@@ -446,9 +560,9 @@ impl Peer {
             // Created before the state is read, so that the last notification is not missed.
             let fewer_lanes = self.fewer_lanes.notified();
 
-            let outgoing = self.state.lock().outgoing.all();
+            let outgoing = self.state.lock().outgoing().all();
             let has_stopped = outgoing.iter().any(|lane| !lane.read(|out| out.lane.is_open()));
-            let has_closed = self.incoming.lock().tombstone_count() > 0;
+            let has_closed = self.incoming.counts().tombstones > 0;
             if !self.is_up() || !(has_stopped || has_closed) {
                 return;
             }
@@ -468,7 +582,7 @@ impl Peer {
         let since = if self.is_up() {
             now
         } else {
-            self.state.lock().link.disconnected_at()?
+            self.state.lock().link().disconnected_at()?
         };
 
         let deadline = since + self.shared.config.times.silence;

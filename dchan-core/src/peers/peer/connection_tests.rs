@@ -41,7 +41,7 @@ async fn a_lane_that_was_not_found_is_replaced_though_the_connection_breaks() {
     assert_eq!(receiver.recv().await, Ok(Some(1)));
     sender.flush().await.unwrap();
     let peer = a.inner().peers.peer(b.id(), None);
-    let lane = peer.state.lock().outgoing.all()[0].id;
+    let lane = peer.state.lock().outgoing().all()[0].id;
     let not_found = Control::NotFound(lane).encode(Vec::new()).into();
     peer.on_frame(peer.connection(), Frame::new(LaneId::CONTROL, not_found))
         .unwrap();

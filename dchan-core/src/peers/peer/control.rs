@@ -1,19 +1,24 @@
-//! The calls that a peer gets from the tasks of its connection: frames and control messages, heartbeats, and the
-//! periodic work.
+//! The calls that a peer gets from the tasks of its connection: frames, control messages and requests, heartbeats, and
+//! the periodic work.
 //!
 //! A peer is *suspect* once it has been silent for `times.suspect`: its lanes then accept no new messages. A connection
 //! is *idle* while it has no lanes and few requests. If both nodes say so, heartbeats are less frequent.
 
-use std::{collections::VecDeque, sync::Arc};
+use std::{
+    collections::VecDeque,
+    sync::{Arc, Weak},
+};
 
-use tokio::{sync::Notify, time::Instant};
+use bytes::Bytes;
+use tokio::sync::{Notify, oneshot};
 use tracing::debug;
 
 use super::Peer;
 use crate::{
-    Breach, Frame, LaneId, Version,
+    Breach, Frame, LaneId, Question, Version,
     id::ConnectionNumber,
     link::{Endpoint, PeerHealth, ProtocolError},
+    peers::{SenderRequest, call_back::CallBackRequest, relay::RelayRequest, requests::Responder},
     wire::{Control, Heartbeat},
 };
 
@@ -55,10 +60,10 @@ impl Peer {
             Control::NotFound(id) => self.on_not_found(connection, id),
 
             // From the sending side of incoming lanes.
-            Control::ReportAck(ack) => self.on_report_ack(connection, &ack),
-            Control::Counted(counted) => self.on_counted(connection, &counted),
+            Control::ReportAck(ack) => self.incoming.on_report_ack(connection, &ack),
+            Control::Counted(counted) => self.incoming.on_counted(connection, &counted),
 
-            Control::Tree(note) => self.on_tree_note(connection, note),
+            Control::Tree(note) => self.streams.on_note(connection, note),
 
             // The dialling node refuses a welcome when this node has already established the connection.
             Control::Refuse(refusal, _) => {
@@ -76,7 +81,7 @@ impl Peer {
 
     /// Handles `Received`: the peer has got `total` bytes of data in this connection, which moves the send window.
     fn on_received(&self, connection: ConnectionNumber, total: u64) -> Result<(), ProtocolError> {
-        let Some(outbox) = self.outbox_of(connection) else {
+        let Some(outbox) = self.current.outbox_of(connection) else {
             return Ok(());
         };
 
@@ -92,15 +97,15 @@ impl Peer {
     /// it, and ends those from it.
     pub(super) fn on_bye(&self, connection: ConnectionNumber) {
         let _transition = self.transition_lock.lock();
-        if !self.incoming.lock().is_current(connection) {
+        if !self.incoming.is_current(connection) {
             // The message is from an earlier process of the peer.
             return;
         }
         debug!(peer = %self.id, "the peer is shutting down");
 
         let mut state = self.state.lock();
-        state.link.on_bye(connection);
-        let lanes = state.outgoing.to_process(state.link.boot());
+        state.on_bye(connection);
+        let lanes = state.lanes_to_last_process();
         drop(state);
 
         for lane in lanes {
@@ -116,20 +121,19 @@ impl Peer {
         let round_trip = heartbeat.round_trip(now);
 
         let mut state = self.state.lock();
-        if state.link.connection() != connection {
+        if state.link().connection() != connection {
             // The heartbeat may be from another process, with another clock.
             return;
         }
-        let was_idle = state.heartbeats.received_idle();
-        state.heartbeats.on_received(heartbeat, now);
-        if was_idle && !state.heartbeats.received_idle() {
+        let has_become_used = state.on_heartbeat_received(heartbeat, now);
+        if has_become_used {
             // The peer has begun to use the connection, and expects frequent heartbeats again.
             self.used.notify_one();
         }
         drop(state);
 
         if let Some(round_trip) = round_trip {
-            if let Some(outbox) = self.outbox_of(connection) {
+            if let Some(outbox) = self.current.outbox_of(connection) {
                 outbox.on_heartbeat(round_trip);
             }
             self.counters.round_trips.lock().record(round_trip);
@@ -137,9 +141,46 @@ impl Peer {
         self.publish();
     }
 
+    /// Answers a request in the connection that has brought it. This node handles requests to dial, to relay and about
+    /// senders, and the membership all others. The request is rejected if the queue of the membership is full.
+    fn answer_request(self: &Arc<Self>, body: Bytes, responder: Responder) {
+        let (reply, answer) = oneshot::channel();
+        if let Some(request) = CallBackRequest::decode(&body) {
+            request.handle(self, reply);
+        } else if let Some(request) = RelayRequest::decode(&body) {
+            self.relay_requests.handle(self, request, reply);
+        } else if let Some(request) = SenderRequest::decode(&body) {
+            self.on_sender_request(&request, reply);
+        } else {
+            let queued = self.shared.questions.try_send(Question { from: self.id, body, reply });
+            if queued.is_err() {
+                return responder.refuse();
+            }
+        }
+
+        self.requests.begin_answer();
+        let peer = self.clone();
+        self.spawn(async move {
+            let answer = tokio::select! {
+                biased;
+                answer = answer => answer.ok(),
+                () = peer.shared.stopping.cancelled() => None,
+            };
+            peer.requests.finish_answer(responder, answer);
+        });
+    }
+
+    /// Answers a request of the peer about the senders of this node.
+    fn on_sender_request(&self, request: &SenderRequest, reply: oneshot::Sender<Bytes>) {
+        if let Some(host) = self.shared.sender_host.get().and_then(Weak::upgrade) {
+            let answer = u8::from(host.answer(self.id, request));
+            let _gone = reply.send(Bytes::copy_from_slice(&[answer]));
+        }
+    }
+
     /// The version for a [`Control::View`] in `connection`. `None` if the peer was told of it.
     fn take_view_announcement(&self, connection: ConnectionNumber) -> Option<Version> {
-        let outbox = self.outbox_of(connection)?;
+        let outbox = self.current.outbox_of(connection)?;
         let version = self.shared.view_sync.announcement(outbox.told_view())?;
         outbox.on_view_told(version);
         Some(version)
@@ -148,22 +189,12 @@ impl Peer {
     /// Records whether the peer is silent in `connection`. On a change, suspends or resumes the lanes to it.
     fn set_suspect(&self, connection: ConnectionNumber, suspect: bool) {
         let mut state = self.state.lock();
-        if state.link.connection() != connection || state.link.is_suspect == suspect {
+        let has_changed = state.set_suspect(connection, suspect, self.shared.config.times.suspect);
+        if !has_changed {
             return;
         }
-
-        state.link.is_suspect = suspect;
-        if suspect {
-            // A peer becomes suspect only after it has been silent for `times.suspect`.
-            let now = Instant::now();
-            let since = now.checked_sub(self.shared.config.times.suspect).unwrap_or(now);
-            state.detector.presumption.on_silent(since);
-        } else {
-            // The process is alive, even if its port has refused this node's dials.
-            state.detector.presumption.reset();
-        }
         debug!(peer = %self.id, suspect, "the peer became silent or was heard again");
-        let lanes = state.outgoing.all();
+        let lanes = state.outgoing().all();
         drop(state);
 
         for lane in lanes {
@@ -175,11 +206,7 @@ impl Peer {
     /// Closes the connection of a silent peer if that frees credit for which another sender waits, such as a new leader of
     /// the queues. The peer would otherwise keep it until `times.silence` has passed. Its lanes resume if it returns.
     fn free_withheld_credit(&self, connection: ConnectionNumber) {
-        let lanes = self.incoming.lock().open_lanes();
-        if lanes
-            .iter()
-            .any(|(inbox, account)| inbox.read(|core| core.withholds_credit(*account)))
-        {
+        if self.incoming.withholds_credit() {
             self.disconnect(connection);
         }
     }
@@ -197,8 +224,15 @@ impl Endpoint for Arc<Peer> {
                 }
                 Ok(0)
             }
-            LaneId::REQUESTS => self.on_request_frame(connection, frame.payload).map(|()| 0),
-            LaneId::STREAMS => self.on_part(&frame.payload).map(|()| 0),
+            LaneId::REQUESTS => {
+                if let Some((body, responder)) =
+                    self.requests.on_frame(connection, &frame.payload)?
+                {
+                    self.answer_request(body, responder);
+                }
+                Ok(0)
+            }
+            LaneId::STREAMS => self.streams.on_part(&frame.payload).map(|()| 0),
             lane if lane.is_data() => self.on_lane_frame(connection, lane, frame.payload),
             lane => {
                 let what = format!("a frame on lane {lane}, which is reserved");
@@ -222,19 +256,19 @@ impl Endpoint for Arc<Peer> {
             self.free_withheld_credit(connection);
         }
 
-        self.flush_inboxes();
-        self.release_idle_lanes();
-        self.replace_lanes();
+        self.deferred.flush_inboxes();
+        self.deferred.release_idle_lanes();
+        self.deferred.replace_lanes();
         // Incoming lanes with jobs end if the peer has not resumed them long after reconnecting.
         self.give_up_forgotten(connection);
 
         // If this process was frozen, the peer's time to answer begins again before it is checked.
-        self.incoming.lock().on_heartbeat(self.shared.config.times.silence);
-        self.check_answers_in_time(connection)
+        self.incoming.on_heartbeat();
+        self.incoming.check_answers_in_time(connection)
     }
 
     fn is_idle(&self) -> bool {
-        let are_both_idle = self.state.lock().heartbeats.are_both_idle();
+        let are_both_idle = self.state.lock().heartbeats().are_both_idle();
         are_both_idle && !self.has_lanes()
     }
 
@@ -248,16 +282,16 @@ impl Endpoint for Arc<Peer> {
         let is_idle = if self.has_lanes() {
             false
         } else {
-            let request_frames = self.requests.lock().take_recent_frames();
+            let request_frames = self.requests.take_recent_frames();
             request_frames <= MAX_IDLE_FRAMES
         };
 
         let mut state = self.state.lock();
-        state.heartbeats.on_sent(is_idle);
+        state.on_heartbeat_sent(is_idle);
         // The clock is read under the lock: a heartbeat that arrives meanwhile would otherwise seem to be from the
         // future.
         let now = self.shared.now_micros();
-        let echo = state.heartbeats.echo(now);
+        let echo = state.heartbeats().echo(now);
         drop(state);
 
         Heartbeat { sent: now, echo, version: self.shared.view.borrow().version, is_idle }
@@ -269,7 +303,7 @@ impl Endpoint for Arc<Peer> {
         lanes: &[LaneId],
         controls: &mut VecDeque<Control>,
     ) {
-        controls.extend(self.take_all_updates(connection, lanes));
+        controls.extend(self.incoming.take_all_updates(connection, lanes));
 
         // A job's handler may have opened a receiver, and the job's outcome may cause a broadcast (protocol rule 39).
         let has_outcomes = controls.iter().any(|control| matches!(control, Control::Report(_)));

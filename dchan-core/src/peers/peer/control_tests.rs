@@ -52,7 +52,7 @@ impl Pair {
         let (transport, at) = (self.network.transport(&self.hello.addr), self.hello.addr.clone());
         let before = self.peer.connection();
         let mut connection = if dials {
-            self.hello.attempt = self.peer.state.lock().link.ranks.next_attempt();
+            self.hello.attempt = self.peer.next_attempt();
             let connection = transport.dial(self.node.addr()).await.unwrap();
             let (_, mut connection) =
                 exchange_hello(connection, &self.hello, |_| None).await.unwrap();
@@ -80,7 +80,7 @@ impl Pair {
     }
 
     fn has_heard_heartbeat(&self) -> bool {
-        self.peer.state.lock().heartbeats.last_arrival().is_some()
+        self.peer.state.lock().heartbeats().last_arrival().is_some()
     }
 }
 
@@ -138,7 +138,7 @@ async fn both_ends_know_each_other_before_the_second_heartbeat() {
     let sender = a.sender::<u8>("n").await.unwrap();
     let said = |node: &Node, of: &Node| {
         let peer = node.inner().peers.peer(of.id(), None);
-        peer.state.lock().heartbeats.last_arrival().is_some()
+        peer.state.lock().heartbeats().last_arrival().is_some()
     };
     WAIT.until("both have spoken", || said(&a, &b) && said(&b, &a)).await;
     assert!(began.elapsed() < a.inner().shared.config.times.heartbeat);

@@ -13,13 +13,11 @@ use crate::{
         jobs::{next, soon},
         two,
     },
-    wire::Hello,
+    wire::{Counted, Hello, LateDone},
 };
 
 /// Longer than lanes wait for a connection.
 const LONG: Duration = Duration::from_secs(60);
-
-const LANE: LaneId = LaneId(17);
 
 /// A node that has sent a job, and one with a worker that has it.
 struct Pair {
@@ -84,8 +82,8 @@ async fn nothing_that_is_said_of_other_jobs_does_harm() {
             };
             let said = peer.on_control(peer.connection(), control);
             assert_eq!(said.is_ok(), is_valid, "seed {seed}: {lane} {said:?}");
-            assert_eq!(peer.state.lock().lost_jobs.len(), 0, "seed {seed}");
-            assert!(peer.incoming.lock().late.lanes().is_empty(), "seed {seed}");
+            assert_eq!(peer.state.lock().lost_jobs().len(), 0, "seed {seed}");
+            assert!(peer.incoming.late_lanes().is_empty(), "seed {seed}");
         }
         assert!(soon("the sender's word", pair.job.done()).await, "seed {seed}");
         soon("flush", pair.sender.flush()).await.unwrap();
@@ -97,14 +95,14 @@ async fn nothing_that_is_said_of_other_jobs_does_harm() {
 async fn the_next_process_of_a_worker_has_no_late_jobs() {
     let pair = Pair::start().await;
     let [worker, _] = pair.peers();
-    let lane = worker.state.lock().outgoing.all()[0].id;
+    let lane = worker.state.lock().outgoing().all()[0].id;
     pair.cut().await;
-    assert_eq!(worker.state.lock().lost_jobs.len(), 1);
+    assert_eq!(worker.state.lock().lost_jobs().len(), 1);
     restart(&worker, &pair.to);
     worker
         .on_late_done(worker.connection(), &LateDone { lane, jobs: vec![0] })
         .unwrap();
-    assert_eq!(worker.state.lock().lost_jobs.len(), 0);
+    assert_eq!(worker.state.lock().lost_jobs().len(), 0);
     let ledger = pair.sender.ledger();
     assert_eq!((ledger.taken, ledger.in_flight), (0, 1), "{ledger}");
 }
@@ -115,32 +113,8 @@ async fn the_next_process_of_a_sender_hears_of_no_late_jobs() {
     let [_, sender] = pair.peers();
     pair.cut().await;
     let done = pair.job.done();
-    assert_eq!(sender.incoming.lock().late.lanes().len(), 1);
+    assert_eq!(sender.incoming.late_lanes().len(), 1);
     restart(&sender, &pair.from);
-    assert!(sender.incoming.lock().late.lanes().is_empty());
+    assert!(sender.incoming.late_lanes().is_empty());
     assert!(!soon("an end", done).await);
-}
-
-#[test]
-fn the_oldest_lanes_are_forgotten() {
-    let mut late = LateOutcomes::default();
-    late.add(LANE, &[3..4, 8..10].into_iter().collect());
-    let all = late.add(LaneId(18), &std::iter::once(0..u64::MAX).collect());
-    assert_eq!(late.0.len(), MAX_LATE_JOBS);
-    assert!(!late.contains(LANE, 3) && late.contains(LaneId(18), u64::MAX - 1));
-    assert!(all.iter().all(|message| message.jobs.len() <= MAX_JOBS_PER_MESSAGE));
-    assert_eq!(all.iter().map(|message| message.jobs.len()).sum::<usize>(), MAX_LATE_JOBS);
-    assert!(late.is_decided(LANE, 3) && !late.take(LANE, 3), "it does not count");
-}
-
-#[test]
-fn the_first_answer_is_kept_until_it_is_taken() {
-    let mut late = LateOutcomes::default();
-    let reports = late.add(LANE, &[3..4, 8..10].into_iter().collect());
-    assert_eq!(reports, late.unanswered(LANE));
-    assert_eq!(late.answer(LANE, &[3, 5, 9], true), [5]);
-    assert!(late.answer(LANE, &[3], false).is_empty());
-    assert_eq!(late.unanswered(LANE), [LateDone { lane: LANE, jobs: vec![8] }]);
-    assert!(late.take(LANE, 3) && !late.take(LANE, 3));
-    assert_eq!(late.lanes(), [LANE]);
 }

@@ -17,17 +17,23 @@
 //! it becomes after `times.suspect` of silence. A *probe* is a dial of a peer that still has a connection. A node is
 //! *listed* while the membership view has it.
 
-use std::{mem, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use tokio::time::{Instant, sleep};
 use tracing::info;
 
-use super::{Peer, PeerState, Port};
+use super::{
+    Peer,
+    state::{PeerState, Port, Task},
+};
 use crate::{
-    Boot, NodeEntry,
+    Addr, Boot, NodeEntry,
     id::ConnectionNumber,
     inbox::LostSender,
-    peers::dial::{DialError, Found},
+    peers::{
+        call_back::{is_reached_by_another_node, warn_undialable},
+        dial::{DialError, Found, PROBE_ATTEMPT, dial_and_handshake},
+    },
     wire::Hello,
 };
 
@@ -49,34 +55,27 @@ impl Peer {
     ///
     /// [`LaneOwner::presumed_gone`]: crate::peers::LaneOwner::presumed_gone
     pub(crate) fn is_presumed_gone(&self) -> bool {
-        self.state.lock().detector.presumption.is_gone()
+        self.state.lock().detector().presumption().is_gone()
     }
 
     /// Whether a dial was refused since the peer fell silent, and no witness has reached it in that time.
     pub(crate) fn is_port_closed(&self) -> bool {
-        self.state.lock().detector.presumption.is_port_closed()
+        self.state.lock().detector().presumption().is_port_closed()
     }
 
     /// Whether the peer's last process has ended: the peer is presumed gone, and its port was open to this node before.
     pub(crate) fn is_lost(&self) -> bool {
-        self.state.lock().detector.is_lost()
+        self.state.lock().detector().is_lost()
     }
 
     /// Whether a process of the peer has ended: it [is lost](Self::is_lost), or another one was connected after it.
     pub(crate) fn has_lost(&self, process: Boot) -> bool {
-        let state = self.state.lock();
-        let is_replaced = state.link.boot().is_some_and(|last| last != process);
-        is_replaced || state.detector.is_lost()
+        self.state.lock().has_lost(process)
     }
 
-    /// Like [`has_lost`](Self::has_lost), for a process in the view. That process need not have been connected, and may
-    /// be newer than the last one that was, so the incarnations decide.
+    /// Like [`has_lost`](Self::has_lost), for a process in the view, which need not have been connected.
     pub(crate) fn has_lost_listed(&self, listed: &NodeEntry) -> bool {
-        let state = self.state.lock();
-        match state.link.hello() {
-            Some(last) if last.boot != listed.boot => last.incarnation > listed.incarnation,
-            _ => state.detector.is_lost(),
-        }
+        self.state.lock().has_lost_listed(listed)
     }
 
     /// Records the result of dialling the peer, where `None` is success. If its port is closed, or has a new owner, the
@@ -89,40 +88,29 @@ impl Peer {
             Some(Found::ClosedPort) if is_proxied => {}
             Some(Found::ClosedPort) if !self.shares_addr() => self.on_port_closed(),
             Some(Found::Node(other)) if self.is_replaced_by(other) => self.on_port_closed(),
-            Some(Found::Node(answering)) => {
-                let mut state = self.state.lock();
-                if state.link.leads_to(answering.boot) {
-                    state.detector.port = Port::Open;
-                }
-                state.detector.presumption.on_answered();
-            }
+            Some(Found::Node(answering)) => self.state.lock().on_answered(Some(answering.boot)),
             // Success, an answer from something else, or a closed port at a shared address: the peer may be alive.
-            Some(Found::ClosedPort | Found::Other) | None => {
-                self.state.lock().detector.presumption.on_answered();
-            }
+            Some(Found::ClosedPort | Found::Other) | None => self.state.lock().on_answered(None),
         }
     }
 
-    /// Whether the peer's address is that of a proxy. This is remembered, because lanes outlast a removal from the view.
+    /// Whether the peer's address is that of a proxy.
     fn is_proxied(&self) -> bool {
         let view = self.shared.view.borrow().clone();
-        let detector = &mut self.state.lock().detector;
-        if let Some(entry) = view.nodes.get(&self.id) {
-            detector.is_proxied = entry.tags.contains_key(PROXIED_TAG);
-        }
-        detector.is_proxied
+        let listed = view.nodes.get(&self.id).map(|entry| entry.tags.contains_key(PROXIED_TAG));
+        self.state.lock().note_proxy(listed)
     }
 
     /// Counts a dial that has found the peer's port closed, unless the peer is heard on its connection.
     fn on_port_closed(self: &Arc<Self>) {
         let mut state = self.state.lock();
-        if state.link.is_heard() {
+        if state.link().is_heard() {
             return;
         }
         let now = Instant::now();
-        let was_lost = state.detector.is_lost();
-        let is_first_refusal = state.detector.presumption.on_refused(now);
-        let due = state.detector.presumption.due(now);
+        let was_lost = state.detector().is_lost();
+        let is_first_refusal = state.on_refused(now);
+        let due = state.detector().presumption().due(now);
         drop(state);
 
         self.presume_gone();
@@ -149,33 +137,33 @@ impl Peer {
         if !self.needs_witness() {
             return;
         }
-        let was_asking = mem::replace(&mut self.state.lock().detector.is_asking_witnesses, true);
-        if was_asking {
+        let is_first = self.state.lock().try_start(Task::AskWitnesses);
+        if !is_first {
             return;
         }
 
         let peer = self.clone();
         self.shared.spawn_until_stopped(async move {
-            while peer.needs_witness() && peer.is_reached_by_another_node().await {
-                peer.state.lock().detector.presumption.on_witnessed(Instant::now());
+            while peer.needs_witness() && is_reached_by_another_node(&peer).await {
+                peer.state.lock().on_witnessed(Instant::now());
                 sleep(WITNESS_PAUSE).await;
             }
-            peer.state.lock().detector.is_asking_witnesses = false;
+            peer.state.lock().on_finished(Task::AskWitnesses);
         });
     }
 
     /// Whether the peer may soon be presumed gone, and lanes would be affected.
     fn needs_witness(&self) -> bool {
         let state = self.state.lock();
-        let is_in_doubt = !state.link.is_heard() && !state.detector.presumption.is_gone();
+        let is_in_doubt = !state.link().is_heard() && !state.detector().presumption().is_gone();
         // A witness asks the peer to dial this node. One that was never dialled would take that for a sign of a firewall.
-        let was_dialled = state.detector.port != Port::Untried;
+        let was_dialled = state.detector().port() != Port::Untried;
         is_in_doubt && was_dialled && self.depends_on_process(&state)
     }
 
     /// Whether this node has lanes to the peer, or must notice its loss.
     fn depends_on_process(&self, state: &PeerState) -> bool {
-        !state.outgoing.is_empty() || self.must_notice_loss(state)
+        !state.outgoing().is_empty() || self.must_notice_loss(state)
     }
 
     /// Whether the node that has answered a dial of the peer has taken over the peer's address. Behind a load balancer
@@ -183,7 +171,9 @@ impl Peer {
     /// An address counts as shared if a running node had it while the peer was still heard.
     fn is_replaced_by(&self, other: &Hello) -> bool {
         let state = self.state.lock();
-        let (Some(known), Some(last_heard)) = (state.link.hello(), self.last_heard(&state)) else {
+        let (Some(known), Some(last_heard)) =
+            (state.link().hello(), state.last_heard(self.shared.started))
+        else {
             return false;
         };
         let is_successor = other.node != self.id
@@ -191,7 +181,7 @@ impl Peer {
             && other.cluster_name == known.cluster_name;
         // An address that has not led to the peer while it ran, or that this node has too, was never the peer's alone.
         let is_ambiguous =
-            state.detector.port == Port::Unreachable || other.addr == self.shared.me.addr;
+            state.detector().port() == Port::Unreachable || other.addr == self.shared.me.addr;
         if !is_successor || is_ambiguous {
             return false;
         }
@@ -225,9 +215,10 @@ impl Peer {
         }
 
         let state = self.state.lock();
-        let last_heard = self.last_heard(&state);
+        let last_heard = state.last_heard(self.shared.started);
         // If the address has never led to the running peer, it may belong to any other node that advertises it.
-        let was_never_reached = matches!(state.detector.port, Port::Unreachable | Port::Doubtful);
+        let was_never_reached =
+            matches!(state.detector().port(), Port::Unreachable | Port::Doubtful);
         drop(state);
 
         let view = self.shared.view.borrow().clone();
@@ -242,46 +233,31 @@ impl Peer {
             // never heard, is less than any time.
             let other_state = other.state.lock();
             let ran_together = last_heard > Some(other.known_since)
-                && other.last_heard(&other_state) > Some(self.known_since);
-            ran_together || (was_never_reached && !other_state.detector.is_lost())
+                && other_state.last_heard(self.shared.started) > Some(self.known_since);
+            ran_together || (was_never_reached && !other_state.detector().is_lost())
         })
-    }
-
-    /// When the last heartbeat or handshake of the peer arrived. `None` if it was never connected.
-    fn last_heard(&self, state: &PeerState) -> Option<Instant> {
-        let micros = state.heartbeats.last_arrival();
-        let last_heartbeat =
-            micros.map(|micros| self.shared.started + Duration::from_micros(micros));
-        last_heartbeat.max(state.link.connected_at())
     }
 
     /// Returns for how long the peer has surely failed to answer. That is zero if it merely has no connection.
     pub(crate) fn unresponsive_for(&self) -> Duration {
-        let state = self.state.lock();
-        let presumption = &state.detector.presumption;
-        let is_suspect = state.link.is_connected() && state.link.is_suspect;
-        if is_suspect || presumption.is_gone() {
-            presumption.silence().unwrap_or_default()
-        } else {
-            Duration::ZERO
-        }
+        self.state.lock().unresponsive_for()
     }
 
     /// Whether the peer is connected, and not silent.
     pub(crate) fn is_heard(&self) -> bool {
-        self.state.lock().link.is_heard()
+        self.state.lock().link().is_heard()
     }
 
     /// Presumes the peer gone if it has been silent for long enough and its port was closed. Then notifies the owners
     /// of the lanes to it and, if it is lost, ends the lanes from it and the private channels to it.
     fn presume_gone(&self) {
         let mut state = self.state.lock();
-        let is_newly_gone = state.detector.presumption.presume(Instant::now());
+        let is_newly_gone = state.presume_gone(Instant::now());
         if !is_newly_gone {
             return;
         }
-        let lanes = state.outgoing.to_process(state.link.boot());
-        let is_lost = state.detector.is_lost();
+        let lanes = state.lanes_to_last_process();
+        let is_lost = state.detector().is_lost();
         drop(state);
 
         if let Some(held) = self.may_log("presumed gone") {
@@ -309,20 +285,16 @@ impl Peer {
         if !self.is_lost() {
             return;
         }
-        let is_given_up = self.state.lock().link.is_given_up;
-        self.give_up_incoming(if is_given_up {
+        let is_given_up = self.state.lock().link().is_given_up();
+        self.incoming.give_up(if is_given_up {
             LostSender::MayAsk
         } else {
             LostSender::MayResume
         });
 
         // If the peer lives, only a new connection resumes the lanes in which workers still owe it outcomes.
-        let lanes = self.incoming.lock().open_lanes();
-        if lanes
-            .iter()
-            .any(|(inbox, account)| inbox.read(|core| core.must_report(*account)))
-        {
-            self.state.lock().link.close();
+        if self.incoming.owes_outcomes() {
+            self.state.lock().link().close();
         }
     }
 
@@ -332,10 +304,10 @@ impl Peer {
         // Held until all lanes have ended, so that a new connection does not attach lanes that are about to end.
         let _transition = self.transition_lock.lock();
         let state = self.state.lock();
-        if !state.detector.is_lost() {
+        if !state.detector().is_lost() {
             return;
         }
-        let lanes = state.outgoing.to_process(state.link.boot());
+        let lanes = state.lanes_to_last_process();
         drop(state);
 
         for lane in lanes.iter().filter(|lane| lane.is_private()) {
@@ -346,7 +318,7 @@ impl Peer {
     /// Returns the pause before the next dial. That is `backoff`, unless the peer's silence becomes long enough
     /// earlier: a dial at that moment can show that the peer is gone.
     pub(in crate::peers) fn pause_before_dial(&self, backoff: Duration) -> Duration {
-        let due = self.state.lock().detector.presumption.due(Instant::now());
+        let due = self.state.lock().detector().presumption().due(Instant::now());
         due.map_or(backoff, |due| backoff.min(due))
     }
 
@@ -355,17 +327,20 @@ impl Peer {
     /// peer established the connection, because a closed port proves nothing unless it was open to this node before.
     pub(super) fn probe_if_needed(self: &Arc<Self>, connection: ConnectionNumber) {
         let mut state = self.state.lock();
-        let is_silent = state.link.is_suspect;
+        let is_silent = state.link().is_suspect();
         let is_needed = if is_silent {
             self.depends_on_process(&state)
         } else {
-            state.detector.should_try_port()
+            state.detector().should_try_port()
         };
-        if !is_needed || state.detector.is_probing || state.link.connection() != connection {
+        if !is_needed || state.link().connection() != connection {
             return;
         }
-        state.detector.is_probing = true;
+        let is_first = state.try_start(Task::Probe);
         drop(state);
+        if !is_first {
+            return;
+        }
 
         let peer = self.clone();
         self.spawn(async move {
@@ -375,25 +350,30 @@ impl Peer {
             } else {
                 stopping.run_until_cancelled(peer.try_port(connection)).await;
             }
-            peer.state.lock().detector.is_probing = false;
+            peer.state.lock().on_finished(Task::Probe);
         });
     }
 
     /// Finds out whether the peer's port is open to this node, unless that is known, so that the process can later be
     /// detected as [lost](Self::is_lost).
     pub(crate) fn watch_port(self: &Arc<Self>) {
-        self.state.lock().detector.watch();
+        self.state.lock().watch_process();
 
-        let connection = *self.up.borrow();
+        let connection = self.current.number();
         if connection != ConnectionNumber::NONE {
             self.probe_if_needed(connection);
         }
     }
 
+    /// Makes this node try the peer's port once more at a later heartbeat, unless a dial has reached the process.
+    pub(in crate::peers) fn mark_port_doubtful(&self) {
+        self.state.lock().mark_port_doubtful();
+    }
+
     /// Whether a receiver or a shutdown waits for the peer's lanes or for its end, and a closed port would show that
     /// end.
-    pub(in crate::peers) fn must_notice_loss(&self, state: &PeerState) -> bool {
-        state.detector.awaits_loss() && !self.incoming.lock().is_empty()
+    pub(super) fn must_notice_loss(&self, state: &PeerState) -> bool {
+        state.detector().awaits_loss() && !self.incoming.is_empty()
     }
 
     /// Dials the suspect peer again and again until it is presumed gone or heard again, or `connection` has ended.
@@ -402,7 +382,7 @@ impl Peer {
         self.ask_witnesses();
 
         // A refusal before the silence is long enough would not suffice, and hosts limit the rate of their refusals.
-        let due = self.state.lock().detector.presumption.due(Instant::now());
+        let due = self.state.lock().detector().presumption().due(Instant::now());
         sleep(due.unwrap_or_default()).await;
 
         while self.is_suspect_in(connection) && !self.is_presumed_gone() {
@@ -416,8 +396,7 @@ impl Peer {
 
     /// Whether `connection` still exists, and the peer is silent in it.
     fn is_suspect_in(&self, connection: ConnectionNumber) -> bool {
-        let state = self.state.lock();
-        state.link.is_connected_in(connection) && state.link.is_suspect
+        self.state.lock().is_suspect_in(connection)
     }
 
     /// Finds out whether this node can dial the peer's process, which has established `connection`. Only dials the
@@ -429,18 +408,28 @@ impl Peer {
         };
         self.probe_once(&addr, connection).await;
 
-        // The probe has marked the port as open if the process answered. A failure counts only if the connection shows
-        // that the process was alive all the time.
-        let mut state = self.state.lock();
-        let port = state.detector.port;
-        if port == Port::Open || !state.link.is_connected_in(connection) {
-            return;
+        let is_undialable = self.state.lock().on_port_tried(connection);
+        if is_undialable {
+            warn_undialable(self);
         }
-        state.detector.port = Port::Unreachable;
-        drop(state);
+    }
 
-        if port == Port::Doubtful {
-            self.warn_undialable();
+    /// Dials a peer while `connection` still exists, to find out whether its process listens on its port. A peer that
+    /// is alive refuses the probe in favour of the existing connection.
+    async fn probe_once(self: &Arc<Self>, addr: &Addr, connection: ConnectionNumber) {
+        let mut up = self.watch_up();
+        let probed = tokio::select! {
+            biased;
+            // The connection has ended meanwhile. The result must not affect the next one.
+            _ = up.wait_for(|up| *up != connection) => return,
+            probed = dial_and_handshake(&self.shared, addr, PROBE_ATTEMPT, Some(self.id)) => probed,
+        };
+
+        match probed {
+            // A refusal by the peer shows the failure detector that the process runs, a closed port that it may not.
+            Err(failed) => self.on_dialled(Some(&failed)),
+            // The peer has accepted the probe, so it does not know the existing connection.
+            Ok(_) => self.disconnect(connection),
         }
     }
 }
@@ -454,7 +443,7 @@ mod tests {
     use crate::{
         lane::ReceiptCell,
         node::tests::two,
-        peers::{LaneOwner, OutLane, TakeBack, peer::detector::MIN_SILENCE},
+        peers::{LaneOwner, OutLane, TakeBack, peer::state::MIN_SILENCE},
     };
 
     /// Records when it is notified.
@@ -489,7 +478,7 @@ mod tests {
             let told: Arc<dyn LaneOwner> = owner.clone();
             let _lane = peer.open(receiver.namespace(), receiver.id(), Arc::downgrade(&told));
             peer.dial_if_wanted();
-            peer.watch_up().wait_for(|up| *up != ConnectionNumber::NONE).await.unwrap();
+            peer.wait_until_up().await;
             sleep(Duration::from_secs(1)).await;
             assert!(!peer.is_presumed_gone() && owner.0.lock().is_empty());
             if stands {

@@ -132,7 +132,7 @@ impl RelaySink {
         let through = self.through.clone();
         let broken = self.broken.clone();
         self.through.shared.spawn_until_stopped(async move {
-            let was_read = through.request_relay(request).await;
+            let was_read = request.send(&through).await;
             if !was_read {
                 broken.cancel();
             }

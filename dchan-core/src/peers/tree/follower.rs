@@ -24,7 +24,7 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::{Feeder, FollowerKey};
+use super::{Feeder, FollowerKey, PeerStreams};
 use crate::{
     NodeId,
     id::ConnectionNumber,
@@ -71,7 +71,7 @@ struct State {
 impl Follower {
     /// Starts to follow a stream of `origin`, which continues `log`.
     pub(super) fn start(
-        origin: &Arc<Peer>,
+        origin: &PeerStreams,
         outbox: &Arc<Outbox>,
         ticket: Ticket,
         log: StreamLog,

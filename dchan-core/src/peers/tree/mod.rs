@@ -29,7 +29,7 @@ use parking_lot::Mutex;
 
 pub(crate) use self::source::Source;
 use self::{feeder::Feeder, follower::Follower};
-use super::Peer;
+use super::{Shared, call_back::OtherPeers, current::CurrentConnection};
 use crate::{
     Breach, NodeId,
     id::ConnectionNumber,
@@ -103,7 +103,7 @@ impl Streams {
     /// follower is ignored.
     fn on_order(
         &self,
-        origin: &Arc<Peer>,
+        origin: &PeerStreams,
         connection: ConnectionNumber,
         ticket: Ticket,
         order: Order,
@@ -120,7 +120,7 @@ impl Streams {
             return;
         };
         // The connection is checked under the lock, so that nothing is added after its followers were dropped.
-        let Some(outbox) = origin.outbox_of(connection) else {
+        let Some(outbox) = origin.current.outbox_of(connection) else {
             return;
         };
 
@@ -155,9 +155,27 @@ impl Streams {
     }
 }
 
-impl Peer {
+/// Passes what one peer says about streams to the node's [`Streams`]. Of the peer, it touches only the outbox of the
+/// current connection.
+pub(super) struct PeerStreams {
+    id: NodeId,
+    shared: Arc<Shared>,
+    others: Weak<dyn OtherPeers>,
+    current: Arc<CurrentConnection>,
+}
+
+impl PeerStreams {
+    pub(super) fn new(
+        id: NodeId,
+        shared: Arc<Shared>,
+        others: Weak<dyn OtherPeers>,
+        current: Arc<CurrentConnection>,
+    ) -> Self {
+        Self { id, shared, others, current }
+    }
+
     /// Handles a note from the peer. A note about a stream that has ended here is ignored.
-    pub(super) fn on_tree_note(self: &Arc<Self>, connection: ConnectionNumber, note: TreeNote) {
+    pub(super) fn on_note(&self, connection: ConnectionNumber, note: TreeNote) {
         let Some(others) = self.others.upgrade() else {
             return;
         };
@@ -175,7 +193,7 @@ impl Peer {
             // The peer is a child of this node.
             TreeNote::Subscribe(stream, from) => {
                 if let Some(feeder) = self.feeder_of(stream)
-                    && let Some(outbox) = self.outbox_of(connection)
+                    && let Some(outbox) = self.current.outbox_of(connection)
                 {
                     feeder.subscribe(self.id, &outbox, from);
                 }
@@ -233,7 +251,7 @@ impl Peer {
         let key = FollowerKey { origin: self.id, connection, ticket: reference.ticket };
         let Some(follower) = streams.follower(key) else {
             // Followers end with their connection, so only a reference in the current one is a violation.
-            return match self.outbox_of(connection) {
+            return match self.current.outbox_of(connection) {
                 Some(_) => Err(unresolved(reference)),
                 None => Ok(None),
             };

@@ -5,6 +5,7 @@ use crate::{
     Frame, LaneId, MemoryNetwork, Node, StaticMembership,
     link::{Endpoint, Rank},
     node::tests::node_with,
+    peers::Peer,
     wire::{DataHeader, Digest, HEADER},
 };
 
@@ -20,7 +21,7 @@ async fn following() -> (Node, Arc<Peer>) {
     let node = node_with(&network, &list, "a:1", |config| config.limits.retained = BUDGET).await;
     let origin = linked(&node, ORIGIN);
     for order in [Order::Join { from: 0, digest: Digest::default() }, Order::Parent(ORIGIN)] {
-        origin.on_tree_note(FIRST, TreeNote::Order(TICKET, order));
+        send_note(&origin, TreeNote::Order(TICKET, order));
     }
     (node, origin)
 }
@@ -30,6 +31,10 @@ fn linked(node: &Node, id: NodeId) -> Arc<Peer> {
     peer.establish(&node.inner().shared.hello(1), Rank { attempt: 1, dialler: id })
         .unwrap();
     peer
+}
+
+fn send_note(from: &Arc<Peer>, note: TreeNote) {
+    from.streams().on_note(FIRST, note);
 }
 
 fn send_part(from: &Arc<Peer>, offset: u64) {
@@ -48,7 +53,7 @@ async fn parts_count_only_from_the_parent_and_within_the_budget() {
     assert_eq!(held(&node), 0);
     (0..1000).for_each(|n| send_part(&origin, n * 1000));
     assert!((BUDGET..BUDGET + 3000).contains(&held(&node)), "{} bytes", held(&node));
-    origin.on_tree_note(FIRST, TreeNote::Order(TICKET, Order::Leave { references: 0 }));
+    send_note(&origin, TreeNote::Order(TICKET, Order::Leave { references: 0 }));
     tokio::task::yield_now().await;
     assert_eq!(held(&node), 0);
 }
@@ -73,10 +78,10 @@ async fn a_peer_starts_a_limited_number_of_followers_which_end_with_its_connecti
     let before = node.tasks() - 1;
     for stream in 0..3000 {
         let join = Order::Join { from: 0, digest: Digest::default() };
-        origin.on_tree_note(FIRST, TreeNote::Order(Ticket { stream, serial: 1 }, join));
+        send_note(&origin, TreeNote::Order(Ticket { stream, serial: 1 }, join));
     }
     assert_eq!(node.tasks(), before + MAX_FOLLOWED_STREAMS);
-    origin.drop_followers(FIRST);
+    origin.streams().drop_followers(FIRST);
     dchan_test_support::Wait::at_most(std::time::Duration::from_secs(9))
         .until("the followers have ended", || node.tasks() <= before)
         .await;

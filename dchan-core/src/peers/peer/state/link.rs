@@ -1,5 +1,5 @@
-//! Which connection to a peer is the current one, which process it leads to, and how the last one ended (protocol
-//! rules 2 and 6).
+//! Which connection to a peer is the current one, which process it leads to, and how the last one ended (protocol rules
+//! 2 and 6).
 //!
 //! - A *boot* id names one process of the peer, and the *incarnation* is a counter that tells the later of two.
 //! - The *rank* decides between two connections to the same process: the later attempt to dial wins.
@@ -25,7 +25,7 @@ const EARLY_CUT: Duration = Duration::from_secs(90);
 /// What is known of a connection stays after its end, until the next one is established.
 #[derive(Default)]
 pub(in crate::peers) struct Link {
-    pub(in crate::peers) ranks: Ranks,
+    ranks: Ranks,
     /// The peer's hello from its last handshake.
     hello: Option<Hello>,
     /// The number of the current or last connection.
@@ -41,9 +41,9 @@ pub(in crate::peers) struct Link {
     /// The number of consecutive connections to the peer's current process that were [cut early](EARLY_CUT).
     early_cuts: u32,
     /// The peer has been silent for `times.suspect`, and the lanes to it accept no new messages.
-    pub(super) is_suspect: bool,
+    is_suspect: bool,
     /// The peer has been disconnected for `times.lane`, and all lanes were given up.
-    pub(super) is_given_up: bool,
+    is_given_up: bool,
     /// The last connection in which the peer sent `Bye`.
     last_bye: ConnectionNumber,
     /// The last connection that was relayed.
@@ -52,18 +52,36 @@ pub(in crate::peers) struct Link {
     was_direct: bool,
 }
 
+/// How the frames of a connection travel.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(in crate::peers) enum Path {
+    Direct,
+    /// Through a third node.
+    Relayed,
+}
+
 /// A connection that has just become the current one.
-pub(super) struct NewConnection {
-    pub(super) connection: ConnectionNumber,
+pub(in crate::peers) struct NewConnection {
+    pub(in crate::peers) connection: ConnectionNumber,
     /// Cancelled when the connection must end.
-    pub(super) cancel: CancellationToken,
+    pub(in crate::peers) cancel: CancellationToken,
     /// The previous connection led to another process of the peer.
-    pub(super) is_new_process: bool,
+    pub(in crate::peers) is_new_process: bool,
     /// The previous connection still existed, and was told to end.
-    pub(super) is_replacement: bool,
+    pub(in crate::peers) is_replacement: bool,
 }
 
 impl Link {
+    /// Takes the attempt number for the next dial of this node.
+    pub(super) fn next_attempt(&mut self) -> u64 {
+        self.ranks.next_attempt()
+    }
+
+    /// Records an attempt number that the peer has used, which the next one of this node must exceed.
+    pub(super) fn on_peer_attempt(&mut self, attempt: u64) {
+        self.ranks.on_peer_attempt(attempt);
+    }
+
     /// Makes a connection with this `hello` and `rank` the current one, and tells the previous one to end. The new
     /// connection ends when `stopping` is cancelled, and so at once if the node is already stopping.
     ///
@@ -127,14 +145,19 @@ impl Link {
         self.last_relayed = connection;
     }
 
+    /// Records whether the peer is silent in the current connection.
+    pub(super) fn set_suspect(&mut self, is_suspect: bool) {
+        self.is_suspect = is_suspect;
+    }
+
     /// Records that the peer has sent `Bye` in `connection`.
     pub(super) fn on_bye(&mut self, connection: ConnectionNumber) {
         self.last_bye = connection;
     }
 
-    /// Tells the current connection to end, if there is one. It stays the current one until it
-    /// [has ended](Self::on_ended).
-    pub(super) fn close(&self) {
+    /// Tells the current connection to end, if there is one. It stays the current one until it [has
+    /// ended](Self::on_ended).
+    pub(in crate::peers) fn close(&self) {
         if let Some(cancel) = &self.cancel {
             cancel.cancel();
         }
@@ -161,23 +184,28 @@ impl Link {
         self.early_cuts
     }
 
+    /// Records that all lanes are given up. That holds until the next connection.
+    pub(super) fn on_given_up(&mut self) {
+        self.is_given_up = true;
+    }
+
     /// The number of the current or last connection.
-    pub(super) fn connection(&self) -> ConnectionNumber {
+    pub(in crate::peers) fn connection(&self) -> ConnectionNumber {
         self.connection
     }
 
     /// The peer's hello from its last handshake.
-    pub(super) fn hello(&self) -> Option<&Hello> {
+    pub(in crate::peers) fn hello(&self) -> Option<&Hello> {
         self.hello.as_ref()
     }
 
     /// The process that the current or last connection led to.
-    pub(super) fn boot(&self) -> Option<Boot> {
+    pub(in crate::peers) fn boot(&self) -> Option<Boot> {
         self.hello.as_ref().map(|hello| hello.boot)
     }
 
     /// Whether the current or last connection led to `process`.
-    pub(super) fn leads_to(&self, process: Boot) -> bool {
+    pub(in crate::peers) fn leads_to(&self, process: Boot) -> bool {
         self.boot() == Some(process)
     }
 
@@ -186,22 +214,32 @@ impl Link {
     }
 
     /// Whether `connection` has neither ended nor been replaced.
-    pub(super) fn is_connected_in(&self, connection: ConnectionNumber) -> bool {
+    pub(in crate::peers) fn is_connected_in(&self, connection: ConnectionNumber) -> bool {
         self.connection == connection && self.is_connected()
     }
 
+    /// Whether the peer has been silent for `times.suspect` in the current or last connection.
+    pub(in crate::peers) fn is_suspect(&self) -> bool {
+        self.is_suspect
+    }
+
+    /// Whether the peer has been disconnected for `times.lane`, and all lanes were given up.
+    pub(in crate::peers) fn is_given_up(&self) -> bool {
+        self.is_given_up
+    }
+
     /// Whether the peer is connected, and not silent.
-    pub(super) fn is_heard(&self) -> bool {
+    pub(in crate::peers) fn is_heard(&self) -> bool {
         self.is_connected() && !self.is_suspect
     }
 
     /// When the current or last connection was established.
-    pub(super) fn connected_at(&self) -> Option<Instant> {
+    pub(in crate::peers) fn connected_at(&self) -> Option<Instant> {
         self.connected_at
     }
 
     /// When a connection last ended without being replaced.
-    pub(super) fn disconnected_at(&self) -> Option<Instant> {
+    pub(in crate::peers) fn disconnected_at(&self) -> Option<Instant> {
         self.disconnected_at
     }
 
@@ -211,27 +249,27 @@ impl Link {
     }
 
     /// Whether the last `Bye` of the peer came in `connection`.
-    pub(super) fn had_bye_in(&self, connection: ConnectionNumber) -> bool {
+    pub(in crate::peers) fn had_bye_in(&self, connection: ConnectionNumber) -> bool {
         self.last_bye == connection
     }
 
     /// Whether the peer has sent `Bye` in the current or last connection.
-    pub(super) fn has_left(&self) -> bool {
+    pub(in crate::peers) fn has_left(&self) -> bool {
         self.connection != ConnectionNumber::NONE && self.had_bye_in(self.connection)
     }
 
     /// The last connection that was relayed.
-    pub(super) fn last_relayed(&self) -> ConnectionNumber {
+    pub(in crate::peers) fn last_relayed(&self) -> ConnectionNumber {
         self.last_relayed
     }
 
     /// Whether the current or last connection led to `process`, and was not relayed.
-    pub(super) fn is_direct_to(&self, process: Boot) -> bool {
+    pub(in crate::peers) fn is_direct_to(&self, process: Boot) -> bool {
         self.leads_to(process) && self.last_relayed != self.connection
     }
 
     /// Whether the current connection is relayed, although the two processes were connected directly before.
-    pub(super) fn is_detoured(&self) -> bool {
+    pub(in crate::peers) fn is_detoured(&self) -> bool {
         self.is_connected_in(self.last_relayed) && self.was_direct
     }
 }

@@ -4,11 +4,14 @@ use tokio::time::timeout;
 
 use super::*;
 use crate::{
-    Addr, Boot, Frame, Incarnation, MemoryNetwork, Node, NodeId, NodeOptions, Receiver, SendError,
-    StaticMembership,
+    Addr, Boot, Breach, Frame, Incarnation, MemoryNetwork, Node, NodeId, NodeOptions, Receiver,
+    SendError, StaticMembership,
+    inbox::Source,
+    lane::AccountId,
     link::{Endpoint, Rank},
     node::tests::node as start,
-    wire::{DataHeader, Flags, HEADER, RECORD_HEADER, Want, put_record_header},
+    peers::in_lanes::{InEntry, PendingRequest},
+    wire::{DataHeader, Flags, HEADER, RECORD_HEADER, Skipped, Want, put_record_header},
 };
 
 const LANE: LaneId = LaneId(17);
@@ -30,7 +33,7 @@ fn attach_to<T: Send + 'static>(receiver: &Receiver<T>) -> Attach {
 
 /// The number of the peer's open incoming lanes, and of its tombstones.
 fn open_and_closed(peer: &Peer) -> (usize, usize) {
-    let incoming = peer.incoming.lock();
+    let incoming = peer.incoming.lanes();
     (incoming.open_count(), incoming.tombstone_count())
 }
 
@@ -182,12 +185,12 @@ async fn a_lane_that_two_connections_bring_at_one_time_is_one() {
     for connection in [FIRST, SECOND] {
         peer.open_incoming(connection, LANE, &attach_to(&receiver));
     }
-    let credit: Vec<_> = peer.take_all_updates(SECOND, &[LANE]).collect();
+    let credit: Vec<_> = peer.incoming.take_all_updates(SECOND, &[LANE]).collect();
     assert!(
         matches!(&credit[..], [Control::Credit(credit)] if credit.limit_messages == 4),
         "{credit:?}"
     );
-    assert_eq!(peer.take_all_updates(FIRST, &[LANE]).next(), None);
+    assert_eq!(peer.incoming.take_all_updates(FIRST, &[LANE]).next(), None);
     drop(receiver);
 }
 
@@ -225,9 +228,9 @@ async fn a_sender_that_has_said_its_last_word_owes_no_answer() {
     peer.on_lane_frame(FIRST, LANE, LaneFrame::Fin.encode_plain().unwrap()).unwrap();
     // The message is still here when the receiver closes.
     receiver.close();
-    peer.incoming.lock().add_request(FIRST, LANE, PendingRequest::Credit);
+    peer.incoming.lanes().add_request(FIRST, LANE, PendingRequest::Credit);
     tokio::time::advance(2 * node.inner().shared.config.times.lane).await;
-    peer.check_answers_in_time(FIRST).unwrap();
+    peer.incoming.check_answers_in_time(FIRST).unwrap();
     assert_eq!(receiver.recv().await, Ok(Some(1)));
     assert_eq!(receiver.recv().await, Ok(None));
     drop(receiver);
@@ -247,7 +250,7 @@ async fn worker_with_peer() -> (Node, crate::Worker<u8>, Arc<Peer>, Attach) {
 
 /// The inbox of an incoming lane, and its account there.
 fn live(peer: &Peer, lane: LaneId) -> (Arc<Inbox>, AccountId) {
-    match peer.incoming.lock().get(FIRST, lane) {
+    match peer.incoming.lanes().get(FIRST, lane) {
         Some(InEntry::Open(inbox, account)) => (inbox.clone(), *account),
         _ => panic!("lane {lane} is not open"),
     }
@@ -263,7 +266,7 @@ fn written(peer: &Peer, due: &[LaneId]) -> Vec<Control> {
     queue
         .controls
         .into_iter()
-        .chain(peer.take_all_updates(FIRST, &queue.credit_due))
+        .chain(peer.incoming.take_all_updates(FIRST, &queue.credit_due))
         .collect()
 }
 
@@ -305,7 +308,7 @@ async fn credit_never_goes_backwards_while_slots_are_reclaimed() {
     let reclaim = sent.iter().position(|control| *control == Control::Reclaim(LANE));
     assert!(matches!(sent[reclaim.unwrap() - 1], Control::Credit(_)), "{sent:?}");
     tokio::time::advance(2 * peer.shared.config.times.lane).await;
-    assert_eq!(peer.check_answers_in_time(FIRST).unwrap_err().kind, Breach::Unanswered);
+    assert_eq!(peer.incoming.check_answers_in_time(FIRST).unwrap_err().kind, Breach::Unanswered);
 }
 
 /// The writer may fetch the reports of a lane before the notifications of its attachment have run.
@@ -316,7 +319,7 @@ async fn the_first_reports_of_a_connection_are_not_overtaken() {
     let effects = inbox.with_deferred_effects(|core| {
         let source = Source::Remote { node: peer.id, lane: LANE, upstream: peer.clone() };
         let account = core.open(source, FIRST, &attach).unwrap();
-        assert!(peer.incoming.lock().begin(FIRST, LANE, inbox.clone(), account));
+        assert!(peer.incoming.lanes().begin(FIRST, LANE, inbox.clone(), account));
         core.settle_job(
             crate::inbox::InboxJobId { account, number: 0 },
             Flags::default(),

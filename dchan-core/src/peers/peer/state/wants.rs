@@ -7,18 +7,26 @@ use crate::id::ConnectionNumber;
 /// Who needs a connection to a peer without having a lane to it or a request for it, and for how long.
 #[derive(Default)]
 pub(in crate::peers) struct Wants {
-    /// The peer has asked to be dialled, until this time.
-    pub(in crate::peers) call_back_until: Option<Instant>,
-    /// The peer is a founder that may be able to relay a connection, and is dialled until this time.
-    pub(in crate::peers) relay_until: Option<Instant>,
-    /// This node wants to know whether it reaches the peer directly, and dials it until this time.
-    pub(super) route_until: Option<Instant>,
+    call_back_until: Option<Instant>,
+    relay_until: Option<Instant>,
+    route_until: Option<Instant>,
     /// How many tasks need a connection: to get a stream of broadcasts from the peer, or to ask it about senders.
-    pub(in crate::peers) guards: usize,
+    guards: usize,
     verdict: Option<VerdictWait>,
 }
 
-/// Workers here wait for the peer to say whether their [late](super::late) jobs count.
+/// A reason to dial a peer that holds for a limited time.
+#[derive(Clone, Copy)]
+pub(in crate::peers) enum DialReason {
+    /// The peer has asked to be dialled.
+    CallBack,
+    /// The peer is a founder that may be able to relay a connection.
+    Relay,
+    /// This node wants to know whether it reaches the peer directly.
+    Route,
+}
+
+/// Workers here wait for the peer to say whether their [late](crate::peers::late) jobs count.
 #[derive(Clone, Copy)]
 struct VerdictWait {
     until: Instant,
@@ -35,6 +43,28 @@ impl Wants {
             || is_ahead(self.route_until)
             || is_ahead(self.verdict.map(|wait| wait.until))
             || self.guards > 0
+    }
+
+    /// Wants a connection until `until`, in place of an earlier time for the same reason.
+    pub(super) fn add(&mut self, reason: DialReason, until: Instant) {
+        match reason {
+            DialReason::CallBack => self.call_back_until = Some(until),
+            DialReason::Relay => self.relay_until = Some(until),
+            DialReason::Route => self.route_until = Some(until),
+        }
+    }
+
+    /// Forgets the peer's request to be dialled. Returns whether there was one, however long ago.
+    pub(super) fn take_call_back(&mut self) -> bool {
+        self.call_back_until.take().is_some()
+    }
+
+    pub(super) fn add_guard(&mut self) {
+        self.guards += 1;
+    }
+
+    pub(super) fn remove_guard(&mut self) {
+        self.guards -= 1;
     }
 
     /// Wants a connection until `until`, for a verdict on late jobs.

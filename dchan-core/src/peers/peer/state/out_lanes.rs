@@ -19,10 +19,10 @@ pub(in crate::peers) struct OutLanes {
 
 /// What this node needs to tell the peer that it has given up a lane.
 #[derive(Clone)]
-pub(super) struct GivenUpLane {
-    pub(super) id: LaneId,
-    pub(super) namespace: Namespace,
-    pub(super) receiver: ReceiverId,
+pub(in crate::peers) struct GivenUpLane {
+    id: LaneId,
+    namespace: Namespace,
+    receiver: ReceiverId,
 }
 
 impl OutLanes {
@@ -30,7 +30,7 @@ impl OutLanes {
         self.open.insert(lane.id, lane);
     }
 
-    pub(super) fn get(&self, id: LaneId) -> Option<&Arc<OutLane>> {
+    pub(in crate::peers) fn get(&self, id: LaneId) -> Option<&Arc<OutLane>> {
         self.open.get(&id)
     }
 
@@ -39,7 +39,7 @@ impl OutLanes {
     }
 
     /// The number of open lanes.
-    pub(super) fn len(&self) -> usize {
+    pub(in crate::peers) fn len(&self) -> usize {
         self.open.len()
     }
 
@@ -54,7 +54,7 @@ impl OutLanes {
     }
 
     /// The open lanes to receivers in `process`. The others lead to an earlier or a later process of the peer.
-    pub(super) fn to_process(&self, process: Option<Boot>) -> Vec<Arc<OutLane>> {
+    pub(in crate::peers) fn to_process(&self, process: Option<Boot>) -> Vec<Arc<OutLane>> {
         let lanes = self.open.values().filter(|lane| Some(lane.receiver.boot) == process);
         lanes.cloned().collect()
     }
@@ -75,14 +75,18 @@ impl OutLanes {
     }
 
     /// The lanes that were given up, and whose end the peer has not confirmed.
-    pub(super) fn given_up(&self) -> impl ExactSizeIterator<Item = &GivenUpLane> {
+    pub(in crate::peers) fn given_up(&self) -> impl ExactSizeIterator<Item = &GivenUpLane> {
         self.given_up.values()
     }
 }
 
 impl GivenUpLane {
+    pub(in crate::peers) fn new(id: LaneId, namespace: Namespace, receiver: ReceiverId) -> Self {
+        Self { id, namespace, receiver }
+    }
+
     /// The frames that end the lane, and tell its receiver that messages may be lost.
-    pub(super) fn into_frames(self) -> impl Iterator<Item = Frame> {
+    pub(in crate::peers) fn into_frames(self) -> impl Iterator<Item = Frame> {
         let Self { id, namespace, receiver } = self;
         let attach =
             Attach { namespace, receiver, fresh: false, settled: Attach::GIVEN_UP, wanting: false };

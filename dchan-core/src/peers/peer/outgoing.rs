@@ -7,16 +7,22 @@
 //! the receiver, and `notify_lost` makes it open a new lane if the view still has the receiver. A message is *settled*
 //! when its outcome is final.
 
-use std::sync::{Arc, Weak};
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, Weak},
+};
 
-use super::{Peer, out_lanes::GivenUpLane};
+use super::{Peer, state::GivenUpLane};
 use crate::{
     Frame, LaneId, Namespace, ReceiverId,
     id::ConnectionNumber,
     lane::{LaneFault, Outbound, Returned},
     link::ProtocolError,
-    peers::{LaneOwner, OutLane},
-    wire::{Closed, Control, Credit, LaneFrame, ReceiverKind, Report, ReportAck, Resumed},
+    peers::{LaneOwner, OutLane, late::MAX_JOBS_PER_MESSAGE},
+    wire::{
+        Closed, Control, Counted, Credit, LaneFrame, LateDone, ReceiverKind, Report, ReportAck,
+        Resumed,
+    },
 };
 
 impl Peer {
@@ -34,9 +40,9 @@ impl Peer {
 
         // Under the lock, the lane is either attached here, or found by whoever establishes the next connection.
         let mut state = self.state.lock();
-        state.outgoing.insert(lane.clone());
-        if state.link.is_connected()
-            && state.link.leads_to(receiver.boot)
+        state.add_lane(lane.clone());
+        if state.link().is_connected()
+            && state.link().leads_to(receiver.boot)
             && let Some(outbox) = self.outbox()
         {
             lane.attach(&outbox);
@@ -49,12 +55,12 @@ impl Peer {
 
     /// Returns a lane that has not been removed.
     pub(super) fn out_lane(&self, id: LaneId) -> Option<Arc<OutLane>> {
-        self.state.lock().outgoing.get(id).cloned()
+        self.state.lock().outgoing().get(id).cloned()
     }
 
     /// Applies `change` to a lane, unless it was removed. If `change` fails, aborts the lane, which its owner may
     /// replace, and returns the error.
-    pub(super) fn update_out_lane(
+    fn update_out_lane(
         &self,
         id: LaneId,
         change: impl FnOnce(&mut Outbound) -> Result<(), LaneFault>,
@@ -75,7 +81,7 @@ impl Peer {
             changed
         });
         if has_become_idle {
-            self.idle_lanes.lock().push(Arc::downgrade(&lane));
+            self.deferred.add_idle_lane(&lane);
         }
 
         changed.map_err(|fault| self.fail_outgoing(&lane, &fault))
@@ -192,7 +198,7 @@ impl Peer {
     ) -> Result<(), ProtocolError> {
         let Some(lane) = self.out_lane(report.lane) else {
             let ack = ReportAck { lane: report.lane, number: report.number, counted: false };
-            self.control_in(connection, Control::ReportAck(ack));
+            self.current.control_in(connection, Control::ReportAck(ack));
             return Ok(());
         };
 
@@ -219,7 +225,7 @@ impl Peer {
         if is_applied && report.number > 0 {
             self.send_done_elsewhere(connection, &lane, report);
             let ack = ReportAck { lane: report.lane, number: report.number, counted: true };
-            self.control_in(connection, Control::ReportAck(ack));
+            self.current.control_in(connection, Control::ReportAck(ack));
         }
         Ok(())
     }
@@ -272,10 +278,10 @@ impl Peer {
     }
 
     /// Handles `NotFound`: the peer does not know a lane, or has rejected it. Aborts the lane, which is
-    /// [replaced](Self::replace_lanes) later.
+    /// [replaced](super::DeferredWork::replace_lanes) later.
     pub(super) fn on_not_found(&self, connection: ConnectionNumber, id: LaneId) {
         let _transition = self.transition_lock.lock();
-        if self.outbox_of(connection).is_none() {
+        if self.current.outbox_of(connection).is_none() {
             // The lane is attached again in a newer connection, and gets another answer there.
             return;
         }
@@ -286,36 +292,15 @@ impl Peer {
                 lane.notify_giving_up();
             }
             self.abort_lane(&lane);
-            self.lanes_to_replace.lock().push(lane);
+            self.deferred.add_lane_to_replace(lane);
         }
         self.confirm_lane_end(id);
-    }
-
-    /// Releases memory of idle lanes. Called at each heartbeat and not as soon as a lane is idle: a fast lane would
-    /// allocate and release memory all the time.
-    pub(super) fn release_idle_lanes(&self) {
-        let idle_lanes = std::mem::take(&mut *self.idle_lanes.lock());
-        for lane in idle_lanes.iter().filter_map(Weak::upgrade) {
-            let has_released = lane.try_release_memory();
-            if !has_released {
-                self.idle_lanes.lock().push(Arc::downgrade(&lane));
-            }
-        }
-    }
-
-    /// Lets the routers replace the lanes that the peer did not know or has rejected, if the membership view still has
-    /// the receivers. Called at each heartbeat and not at once, as the peer may still have too many lanes.
-    pub(super) fn replace_lanes(&self) {
-        let lanes = std::mem::take(&mut *self.lanes_to_replace.lock());
-        for lane in lanes {
-            lane.notify_lost();
-        }
     }
 
     /// Removes a lane to the peer, and wakes a shutdown that waits for the end of all lanes. The caller must then take
     /// the messages out of the lane.
     fn remove_out_lane(&self, id: LaneId) -> Option<Arc<OutLane>> {
-        let lane = self.state.lock().outgoing.remove(id);
+        let lane = self.state.lock().remove_lane(id);
         self.fewer_lanes.notify_waiters();
         lane
     }
@@ -341,16 +326,12 @@ impl Peer {
     pub(crate) fn give_up_lane(&self, lane: &Arc<OutLane>) {
         let (namespace, was_announced) =
             lane.read(|out| (out.lane.namespace.clone(), out.lane.was_announced()));
-        let given_up = GivenUpLane { id: lane.id, namespace, receiver: lane.receiver };
+        let given_up = GivenUpLane::new(lane.id, namespace, lane.receiver);
 
-        // The limit bounds what is kept for a peer that never responds.
         let mut state = self.state.lock();
         let tells_peer =
-            was_announced && state.outgoing.given_up().len() < self.shared.config.limits.lanes;
-        if tells_peer {
-            state.outgoing.add_given_up(given_up.clone());
-        }
-        let is_same_process = state.link.leads_to(lane.receiver.boot);
+            was_announced && state.add_given_up(&given_up, self.shared.config.limits.lanes);
+        let is_same_process = state.link().leads_to(lane.receiver.boot);
         drop(state);
 
         lane.notify_giving_up();
@@ -367,11 +348,139 @@ impl Peer {
     /// Confirms the end of a lane to the peer, in a frame that lets the transport forget the lane. If this node had
     /// given the lane up, it stops repeating that.
     fn confirm_lane_end(&self, lane: LaneId) {
-        self.state.lock().outgoing.confirm_given_up(lane);
+        self.state.lock().confirm_given_up(lane);
         if let Some(outbox) = self.outbox()
             && let Some(payload) = LaneFrame::ClosedAck.encode_plain()
         {
             outbox.frames([Frame { lane, payload, last: true }]);
+        }
+    }
+}
+
+/// Jobs that a worker of the peer held when their lane ended. They go to other workers, but it may still finish them.
+impl Peer {
+    /// Takes all messages out of a lane that ends, by calling `take`, and lets its owner send them through other lanes.
+    /// Remembers the jobs that a worker of the peer may still finish, unless its process is gone.
+    fn take_back_all(
+        &self,
+        lane: &Arc<OutLane>,
+        mut take: impl FnMut(&mut Outbound) -> Vec<Returned>,
+    ) {
+        let mut at_worker = Vec::new();
+        let mut settled = None;
+        let mut take_and_note_jobs = |outbound: &mut Outbound| {
+            // Only jobs can be settled late. The requests of calls also go to workers, but are left out.
+            if !outbound.leads_to_worker() || outbound.namespace.is_service() {
+                return take(outbound);
+            }
+
+            settled = Some(outbound.counted_jobs());
+            let mut messages = take(outbound);
+            for returned in &mut messages {
+                if let Some(number) = returned.number_at_worker {
+                    at_worker.push((number, returned.message.meta.ensure_receipt().clone()));
+                }
+            }
+            messages
+        };
+        lane.take_back(&mut take_and_note_jobs, true);
+
+        let Some(owner) = lane.owner() else {
+            return;
+        };
+        let Some(settled) = settled else {
+            return;
+        };
+        let mut state = self.state.lock();
+        if state.link().leads_to(lane.receiver.boot) && !state.link().has_left() {
+            state.add_lost_jobs(lane.id, &Arc::downgrade(&owner), at_worker, &settled);
+        }
+    }
+
+    /// Settles jobs that a worker has finished after either node had given up their lane, and answers which of them
+    /// count. Does not answer if this node still has the lane and has not resumed it in this connection: the worker's
+    /// node reports the jobs again after it has resumed the lane, or has said that it has ended.
+    pub(super) fn on_late_done(
+        &self,
+        connection: ConnectionNumber,
+        late: &LateDone,
+    ) -> Result<(), ProtocolError> {
+        // Held so that the lane is not given up meanwhile, when its jobs are neither in the lane nor in `lost_jobs`.
+        let _transition = self.transition_lock.lock();
+        if self.current.outbox_of(connection).is_none() {
+            return Ok(());
+        }
+
+        let jobs: BTreeSet<u64> = late.jobs.iter().copied().collect();
+        // This stays `None` if the lane exists, but is not resumed in this connection.
+        let mut counted = None;
+        if self.out_lane(late.lane).is_some() {
+            self.update_out_lane(late.lane, |lane| {
+                counted = lane.on_late_done(connection, &jobs);
+                Ok(())
+            })?;
+        } else {
+            counted = Some(self.settle_lost(late.lane, &jobs));
+        }
+
+        if let Some(counted) = counted {
+            let uncounted: Vec<_> = jobs.difference(&counted).copied().collect();
+            self.send_verdict(connection, late.lane, &uncounted, false);
+            self.send_verdict(connection, late.lane, &Vec::from_iter(counted), true);
+        }
+        Ok(())
+    }
+
+    /// Settles the jobs of an ended lane that no other worker has finished. Returns the jobs that count, including
+    /// those that counted when the worker reported them earlier.
+    fn settle_lost(&self, lane: LaneId, jobs: &BTreeSet<u64>) -> BTreeSet<u64> {
+        let state = self.state.lock();
+        let mut open = Vec::new();
+        for &number in jobs {
+            if let Some(job) = state.lost_jobs().open((lane, number)) {
+                open.push((number, job));
+            }
+        }
+        drop(state);
+
+        // The state is not locked here, because the last reference to a receipt or to the router may be dropped. All
+        // jobs of one lane have the same router.
+        let owner = open.first().and_then(|(_, job)| job.owner());
+        let mut numbers = Vec::new();
+        let mut receipts = Vec::new();
+        for (number, job) in &open {
+            if let Some(receipt) = job.receipt() {
+                numbers.push(*number);
+                receipts.push(receipt);
+            }
+        }
+        let verdicts = match owner {
+            Some(owner) => owner.done_late(&receipts),
+            None => Vec::new(),
+        };
+
+        let mut state = self.state.lock();
+        for (number, counts) in numbers.into_iter().zip(verdicts) {
+            state.on_lost_job_done(lane, number, counts);
+        }
+        jobs.iter()
+            .copied()
+            .filter(|number| state.lost_jobs().has_counted(lane, *number))
+            .collect()
+    }
+
+    /// Tells the peer which jobs in a report do not count, as other workers had finished them before. Must precede the
+    /// confirmation of the report.
+    fn send_done_elsewhere(&self, connection: ConnectionNumber, lane: &OutLane, report: &Report) {
+        let jobs = lane.read(|out| out.lane.done_elsewhere(report));
+        self.send_verdict(connection, lane.id, &jobs, false);
+    }
+
+    /// Tells the peer whether these jobs of a lane count, in as many messages as that takes.
+    fn send_verdict(&self, connection: ConnectionNumber, lane: LaneId, jobs: &[u64], counts: bool) {
+        for jobs in jobs.chunks(MAX_JOBS_PER_MESSAGE) {
+            let counted = Counted { lane, jobs: jobs.to_vec(), counts };
+            self.current.control_in(connection, Control::Counted(counted));
         }
     }
 }

@@ -8,7 +8,7 @@ use crate::{Version, wire::Heartbeat};
 ///
 /// Times are in microseconds, as [`Shared::now_micros`](crate::peers::Shared::now_micros) gives them.
 #[derive(Debug, Default)]
-pub(super) struct Heartbeats {
+pub(in crate::peers) struct Heartbeats {
     /// The version of the peer's membership view.
     version: Version,
     /// The last round trip that a heartbeat has completed.
@@ -46,38 +46,38 @@ impl Heartbeats {
     }
 
     /// The [`Heartbeat::echo`] for a heartbeat that is sent at `now`. The peer measures the round trip by it.
-    pub(super) fn echo(&self, now: u64) -> Option<(u64, u64)> {
+    pub(in crate::peers) fn echo(&self, now: u64) -> Option<(u64, u64)> {
         let Received { sent, arrived } = self.last_received?;
         Some((sent, now - arrived))
     }
 
     /// When the last heartbeat from the peer arrived.
-    pub(super) fn last_arrival(&self) -> Option<u64> {
+    pub(in crate::peers) fn last_arrival(&self) -> Option<u64> {
         self.last_received.map(|received| received.arrived)
     }
 
     /// The version of the peer's membership view.
-    pub(super) fn version(&self) -> Version {
+    pub(in crate::peers) fn version(&self) -> Version {
         self.version
     }
 
     /// The last round trip that a heartbeat has completed.
-    pub(super) fn round_trip(&self) -> Option<Duration> {
+    pub(in crate::peers) fn round_trip(&self) -> Option<Duration> {
         self.round_trip
     }
 
     /// Whether the last heartbeat from the peer marked the connection as idle.
-    pub(super) fn received_idle(&self) -> bool {
+    pub(in crate::peers) fn received_idle(&self) -> bool {
         self.received_idle
     }
 
     /// Whether this node found the connection idle at its last heartbeat.
-    pub(super) fn sent_idle(&self) -> bool {
+    pub(in crate::peers) fn sent_idle(&self) -> bool {
         self.sent_idle
     }
 
     /// Whether both nodes found the connection idle at their last heartbeats.
-    pub(super) fn are_both_idle(&self) -> bool {
+    pub(in crate::peers) fn are_both_idle(&self) -> bool {
         self.received_idle && self.sent_idle
     }
 }

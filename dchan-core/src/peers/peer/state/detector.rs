@@ -1,11 +1,11 @@
 //! The evidence that a peer's process is gone, and what is known of its port (protocol rule 3).
 //!
-//! This module has no tasks or I/O. [`presumption`](super::presumption) explains the method, dials, and acts on the
-//! result.
+//! This module has no tasks or I/O. [`presumption`](crate::peers::peer::presumption) explains the method, dials, and
+//! acts on the result.
 //!
 //! A dial is *refused* if no process listens on the port. A peer is *presumed gone* once it has been silent for
-//! `MIN_SILENCE` and a dial was refused in that time. It is *lost* if this node could also dial that process before.
-//! A *witness* is another node that still reaches the peer. No peer is presumed gone soon after a witness has reached it.
+//! `MIN_SILENCE` and a dial was refused in that time. It is *lost* if this node could also dial that process before. A
+//! *witness* is another node that still reaches the peer. No peer is presumed gone soon after a witness has reached it.
 
 use std::time::Duration;
 
@@ -15,25 +15,20 @@ use tokio::time::Instant;
 ///
 /// After it, a single refused connection is enough, because operating systems rate-limit their reports of a closed UDP
 /// port (Linux to one per second and host).
-pub(super) const MIN_SILENCE: Duration = Duration::from_secs(1);
+pub(in crate::peers) const MIN_SILENCE: Duration = Duration::from_secs(1);
 
 /// What this node knows about the end of a peer's process, and whether it needs to know.
 #[derive(Default)]
 pub(in crate::peers) struct FailureDetector {
-    pub(super) presumption: Presumption,
-    pub(in crate::peers) port: Port,
+    presumption: Presumption,
+    port: Port,
     /// This node must detect the end of the peer's process. Either a local receiver that tracks its senders has had a
     /// lane from it, or jobs or broadcasts may have to wait for one of its receivers.
     has_watched_lanes: bool,
     /// The peer's last entry in the view has said that its address is that of a proxy.
-    pub(super) is_proxied: bool,
+    is_proxied: bool,
     /// This node shuts down, and waits until all lanes have ended.
     is_shutting_down: bool,
-    /// A task is dialling the peer although a connection exists, to find out whether its process is alive, or whether
-    /// its port is open to this node.
-    pub(super) is_probing: bool,
-    /// A task is asking other nodes whether they reach the peer.
-    pub(super) is_asking_witnesses: bool,
 }
 
 /// Whether this node can connect to the port of the peer's current process.
@@ -53,7 +48,7 @@ pub(in crate::peers) enum Port {
 
 /// The evidence that a peer is gone: its silence and refused connections.
 #[derive(Debug, Default)]
-pub(super) struct Presumption {
+pub(in crate::peers) struct Presumption {
     /// The start of the current silence, in which neither the peer nor anything else at its address has responded.
     /// `None` if the peer is not silent, or was never connected or dialled.
     silent_since: Option<Instant>,
@@ -71,6 +66,31 @@ impl FailureDetector {
         self.port = Port::Untried;
     }
 
+    pub(in crate::peers) fn presumption(&self) -> &Presumption {
+        &self.presumption
+    }
+
+    pub(super) fn presumption_mut(&mut self) -> &mut Presumption {
+        &mut self.presumption
+    }
+
+    pub(in crate::peers) fn port(&self) -> Port {
+        self.port
+    }
+
+    pub(super) fn set_port(&mut self, port: Port) {
+        self.port = port;
+    }
+
+    /// Whether the peer's address is that of a proxy. `listed` is what the view says, if it has the peer. That is
+    /// remembered, because lanes outlast a removal from the view.
+    pub(super) fn note_proxy(&mut self, listed: Option<bool>) -> bool {
+        if let Some(is_proxied) = listed {
+            self.is_proxied = is_proxied;
+        }
+        self.is_proxied
+    }
+
     /// Records that this node must detect the end of the peer's current process.
     pub(super) fn watch(&mut self) {
         self.has_watched_lanes = true;
@@ -82,14 +102,14 @@ impl FailureDetector {
     }
 
     /// Makes the port [doubtful](Port::Doubtful), unless a dial of this node has reached the process.
-    pub(in crate::peers) fn mark_port_doubtful(&mut self) {
+    pub(super) fn mark_port_doubtful(&mut self) {
         if self.port != Port::Open {
             self.port = Port::Doubtful;
         }
     }
 
     /// Whether this node should dial the connected peer once, to learn whether its port is open.
-    pub(super) fn should_try_port(&self) -> bool {
+    pub(in crate::peers) fn should_try_port(&self) -> bool {
         match self.port {
             Port::Doubtful => true,
             Port::Untried => self.has_watched_lanes,
@@ -99,13 +119,13 @@ impl FailureDetector {
 
     /// Whether a receiver or a shutdown would have to learn of the end of the peer's process, and a closed port would
     /// show that end.
-    pub(super) fn awaits_loss(&self) -> bool {
+    pub(in crate::peers) fn awaits_loss(&self) -> bool {
         let is_watched = self.has_watched_lanes && self.port == Port::Open;
         (is_watched || self.is_shutting_down) && !self.presumption.is_gone
     }
 
     /// Whether the peer's last process is lost: the peer is presumed gone, and its port was open to this node before.
-    pub(super) fn is_lost(&self) -> bool {
+    pub(in crate::peers) fn is_lost(&self) -> bool {
         self.presumption.is_gone && self.port == Port::Open
     }
 }
@@ -157,7 +177,7 @@ impl Presumption {
 
     /// The time until the peer has been silent for long enough to be presumed gone. `None` if that time is over, if the
     /// peer is not silent, or if it is presumed gone already.
-    pub(super) fn due(&self, now: Instant) -> Option<Duration> {
+    pub(in crate::peers) fn due(&self, now: Instant) -> Option<Duration> {
         if self.is_gone {
             return None;
         }
@@ -174,16 +194,16 @@ impl Presumption {
     }
 
     /// How long the peer has been silent. `None` if it is not silent, or was never connected or dialled.
-    pub(super) fn silence(&self) -> Option<Duration> {
+    pub(in crate::peers) fn silence(&self) -> Option<Duration> {
         self.silent_since.map(|since| since.elapsed())
     }
 
     /// Whether a dial was refused during this silence, and no witness has reached the peer in it.
-    pub(super) fn is_port_closed(&self) -> bool {
+    pub(in crate::peers) fn is_port_closed(&self) -> bool {
         self.was_refused && self.witnessed_at < self.silent_since
     }
 
-    pub(super) fn is_gone(&self) -> bool {
+    pub(in crate::peers) fn is_gone(&self) -> bool {
         self.is_gone
     }
 }
