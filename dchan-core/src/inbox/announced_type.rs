@@ -1,5 +1,5 @@
-//! The receiver's half of schema evolution: decodes messages using the types that sending nodes announce (protocol
-//! rule 10).
+//! The receiver's half of schema evolution: decodes messages using the types that sending nodes announce
+//! (rule `lane-schemas`).
 //!
 //! A *schema* describes the sender's type, so that a message can be converted to the receiver's. A type *fits* if
 //! postcard alone decodes its messages correctly.

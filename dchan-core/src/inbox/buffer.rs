@@ -177,7 +177,7 @@ impl Buffer {
             .map(|batch| (batch.account, batch.total.saturating_sub(batch.settled)))
     }
 
-    /// Forgets the held batches, of which the caller knows better how much is taken.
+    /// Forgets the held batches, because the caller knows better how much of them is taken.
     pub(super) fn forget_held(&mut self) {
         self.held.clear();
     }

@@ -1,5 +1,5 @@
 //! The fence of a process, which keeps its workers from beginning the jobs of a deposed leader (fencing tokens,
-//! protocol rule 59).
+//! rule `queue-fencing`).
 //!
 //! Each leader of the replicated queues has a *fence*: a number that is higher than those of all earlier leaders. A job
 //! carries the fence of the leader that has *lent* it, which means handed it to a worker for one attempt. The fence of

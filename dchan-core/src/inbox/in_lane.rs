@@ -164,7 +164,8 @@ impl InLane {
         self.ended || self.jobs.is_given_up()
     }
 
-    /// Whether that is so, or may be by now, because the lane has no connection.
+    /// Whether the sender may have passed the lane's jobs on, or may do so unnoticed because the lane has no
+    /// connection.
     pub(super) fn has_orphans(&self) -> bool {
         self.may_have_lost_jobs() || self.is_detached()
     }
@@ -181,13 +182,13 @@ impl InLane {
         self.ended
     }
 
-    /// Gives the lane up, before the caller [ends](Self::end) it. With `keeps_jobs`, it waits for a sending node that may
-    /// resume it to learn of its unfinished jobs.
+    /// Gives the lane up, before the caller [ends](Self::end) it. With `keeps_jobs`, the lane stays for now, so that a
+    /// sending node which resumes it learns of its unfinished jobs.
     pub(super) fn give_up(&mut self, sender: LostSender, keeps_jobs: bool) {
         self.inbound.abandon();
 
         // Finished jobs whose reports are unconfirmed may still count, if the sending node hears of them before another
-        // worker finishes them (protocol rule 26).
+        // worker finishes them (rule `job-late-done`).
         let done = self.jobs.give_up();
         if let Source::Remote { lane: id, upstream, .. } = &self.source
             && !done.is_empty()

@@ -7,7 +7,7 @@
 //! A lane is *given up* if one of its two nodes has stopped waiting for the other, so that its jobs may have gone to
 //! other workers. A job is *late* if it is done, but its lane was given up before the sending node confirmed that. This
 //! node then reports the job outside the lane, with `Upstream::done_late`, and the sending node answers whether it counts
-//! (protocol rule 26).
+//! (rule `job-late-done`).
 
 use std::collections::BTreeMap;
 

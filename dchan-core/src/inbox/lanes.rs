@@ -111,8 +111,8 @@ impl Lanes {
         let connection = lane.inbound.connection();
 
         // This is read under the same lock as the switch to the new connection, after which frames of the old one are
-        // dropped (protocol rule 11). Otherwise such a frame could be accepted in between, and the sending node would
-        // send it again.
+        // dropped (rule `lane-reconnect`). Otherwise such a frame could be accepted in between, and the sending node
+        // would send it again.
         let next_frame = lane.inbound.next_frame();
         let credit = self.credit_of(account, id);
 
@@ -146,8 +146,8 @@ impl Lanes {
 
     /// Removes all lanes, and returns the `batches` of local senders to them.
     ///
-    /// The lane `held` only ends, because the receiver still holds values of it. Its batches must not overtake these, so
-    /// they are the result.
+    /// The lane `held` only ends, because the receiver still holds values of it. Its batches must not overtake these,
+    /// so they are returned to the caller instead.
     pub(super) fn hand_back(
         &mut self,
         mut batches: Vec<Batch>,
@@ -244,7 +244,7 @@ impl Lanes {
         lane.inbound.take(volume.messages);
         self.window.on_taken(account, volume);
 
-        // A local sender is told at once. A sending node is told at once only if it waits (protocol rule 17).
+        // A local sender is told at once. A sending node is told at once only if it waits (rule `lane-acks`).
         if let Source::Local { sender, .. } = lane.source() {
             self.effects.push(match skipped {
                 Some(message) => Effect::Skipped(sender.clone(), message),

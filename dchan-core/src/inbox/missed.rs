@@ -1,4 +1,4 @@
-//! Detects missed and duplicate broadcasts from their sequence numbers (protocol rule 40).
+//! Detects missed and duplicate broadcasts from their sequence numbers (rule `broadcast-gaps`).
 //!
 //! A *copy* is the message that a broadcast puts into one lane. A *stream* is the sequence of broadcasts of one router. Some
 //! copies have a *mark* with their stream and their number, and any other follows the previous one in its lane. Where no copy

@@ -48,7 +48,7 @@ pub(crate) trait Upstream: Send + Sync {
     fn flush_at_heartbeat(&self, inbox: &Weak<Inbox>) -> bool;
 }
 
-/// How soon a taken message must be acknowledged to its sending node (protocol rule 17).
+/// How soon a taken message must be acknowledged to its sending node (rule `lane-acks`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum AckUrgency {
     /// Together with many others, or with the next heartbeat.

@@ -38,8 +38,7 @@ pub(crate) enum Verdict {
 }
 
 impl Uncounted {
-    /// Remembers a lane that is removed, if some outcomes of its jobs do not count for its sending node, as far as is
-    /// known.
+    /// Remembers a removed lane if its sending node is not known to have counted all outcomes of its jobs.
     pub(super) fn on_lane_removed(&mut self, account: AccountId, lane: &InLane) {
         let Source::Remote { lane: id, upstream, .. } = lane.source() else {
             return;

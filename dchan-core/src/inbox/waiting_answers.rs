@@ -1,4 +1,4 @@
-//! Counts the answers of a server that wait for room in the lanes to their callers (protocol rule 34).
+//! Counts the answers of a server that wait for room in the lanes to their callers (rule `call-waiting-answers`).
 //!
 //! Such an answer holds no slot, so the slots do not bound its memory. Instead, a caller is *held back* while too many
 //! answers wait: its lane gets no further slots. The requests that it has slots for already are still answered.

@@ -2,7 +2,7 @@
 
 use crate::{Breach, wire::WireError};
 
-/// A protocol violation by the other side of a lane. It ends the lane (protocol rule 25).
+/// A protocol violation by the other side of a lane. It ends the lane (rule `lane-violation`).
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum LaneFault {
     /// A frame has another number than the next one.

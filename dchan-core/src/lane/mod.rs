@@ -2,7 +2,7 @@
 //! module implements it as a pure state machine, without tasks, clocks or I/O.
 //!
 //! [`Outbound`] is the sending side and [`Inbound`] the receiving side. [`Window`] divides the credit of a receiver
-//! among the lanes that lead to it. Comments cite the rules of `docs/internals/protocol.md` as "protocol rule 1".
+//! among the lanes that lead to it. `docs/internals/protocol/lanes.md` has the rules.
 //!
 //! A lane numbers its messages from 0, and carries them in *frames*. A frame has either several small messages, as
 //! *records*, or one *chunk* of a *large* message, which is a message of more than [`CHUNK`] bytes. A message is
@@ -52,7 +52,7 @@ use crate::wire::CHUNK;
 
 /// The threshold for delayed acknowledgements. Once a receiver has taken this much, it acknowledges with the next frame
 /// to the sending node. Smaller amounts wait for the next heartbeat, unless the sending node is waiting for the
-/// acknowledgement (protocol rule 17); otherwise each message on a quiet lane would cost a frame in return. Meanwhile
+/// acknowledgement (rule `lane-acks`); otherwise each message on a quiet lane would cost a frame in return. Meanwhile
 /// the sending node keeps the messages, which fit into the memory that every lane may always use.
 pub(crate) const ACK_BATCH: Volume = Volume { messages: 64, bytes: 16 * 1024 };
 

@@ -62,7 +62,7 @@ enum Phase {
 ///
 /// A message is first *accepted* (`send` returned `Ok`), then *sent* (numbered and handed to a connection), and finally
 /// *settled* (its outcome is known). An unsent message can still be rerouted to another receiver without leaving a gap
-/// in the sequence numbers (protocol rule 8).
+/// in the sequence numbers (rule `lane-sequence`).
 #[derive(Debug)]
 #[cfg_attr(test, derive(Clone, Hash))]
 #[repr(C)]
@@ -226,7 +226,7 @@ impl Outbound {
     }
 
     /// Whether the lane is attached, and `connection` is its connection. Frames of any other connection do not count
-    /// (protocol rule 11).
+    /// (rule `lane-reconnect`).
     fn is_attached_to(&self, connection: ConnectionNumber) -> bool {
         self.is_attached() && connection == self.connection
     }

@@ -1,4 +1,4 @@
-//! Batches the job outcomes that a worker reports to the sending node of a lane.
+//! Batches the job outcomes that a worker reports to the sending node of a lane (rule `job-reports`).
 //!
 //! A job is either *done*, or *nacked*: returned unfinished. Reports are numbered, and the sending node acknowledges
 //! them in order. An outcome *counts* if the sending node still had the lane when the report arrived.
@@ -24,8 +24,8 @@ const MAX_RUNS: usize = 2048;
 /// once.
 const MAX_UNACKED: u64 = 16 * 1024;
 
-/// The job outcomes of one lane. They are kept for retransmission until the sending node acknowledges them (protocol
-/// rule 26).
+/// The job outcomes of one lane. They are kept for retransmission until the sending node acknowledges them
+/// (rule `job-reports`).
 #[derive(Debug, Default)]
 #[cfg_attr(test, derive(Clone, Hash))]
 pub(crate) struct Reports {

@@ -2,8 +2,8 @@
 //!
 //! A lane holds [slices](Slice) of [pieces](Piece) in place of the bytes. When it sends them, its [`Carrier`] decides
 //! whether the frame has the bytes or only a reference to them. A reference points into the channel's *stream*, through
-//! which the pieces reach the nodes that *follow* it (protocol rule 70). The stream is the concatenation of the pieces.
-//! Followers pass it on to each other, so that the sending node need not send the same bytes to each of them.
+//! which the pieces reach the nodes that *follow* it (rule `tree-streams`). The stream is the concatenation of the
+//! pieces. Followers pass it on to each other, so that the sending node need not send the same bytes to each of them.
 
 use std::{
     ops::Range,

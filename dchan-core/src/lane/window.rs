@@ -1,5 +1,5 @@
 //! The receiver's half of credit-based flow control: divides the buffer capacity of one receiver among the lanes that
-//! lead to it (protocol rules 13 to 16).
+//! lead to it (see `docs/internals/protocol/lanes.md#credit`).
 //!
 //! Each attached lane has a little *standing* credit without asking for it, so that a light sender never waits for a
 //! round trip. The lanes that want more have equal *shares* of the rest: see [`division`]. A lane is topped up when it
@@ -457,7 +457,7 @@ impl Window {
     /// Returns the credit that no lane uses.
     fn free_credit(&self) -> Volume {
         // Each lane of a plain receiver can have one message, even if there are more lanes than the capacity allows
-        // (protocol rule 14).
+        // (rule `credit-shares`).
         let lanes = if self.is_worker { 0 } else { self.accounts.len() as u64 };
         self.capacity.max(Volume::new(lanes, lanes)).saturating_sub(self.counted_use())
     }

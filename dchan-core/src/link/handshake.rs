@@ -1,4 +1,4 @@
-//! The connection handshake: each node identifies itself, and accepts or refuses the other (protocol rule 1).
+//! The connection handshake: each node identifies itself, and accepts or refuses the other (rule `link-handshake`).
 //!
 //! The dialling node sends `Hello`, and the listening node answers `Welcome` or `Refuse`. Both answers contain the
 //! listener's own hello, and the dialling node may still answer a `Welcome` with `Refuse`.

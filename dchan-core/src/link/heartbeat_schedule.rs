@@ -1,4 +1,4 @@
-//! The timing of heartbeats on one connection.
+//! The timing of heartbeats on one connection (rule `link-idle`).
 
 use std::time::Duration;
 

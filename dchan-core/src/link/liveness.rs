@@ -1,4 +1,4 @@
-//! A heartbeat-based failure detector with fixed timeouts.
+//! A heartbeat-based failure detector with fixed timeouts (rule `link-silence`).
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
 //! One connection to one peer: the handshake, failure detection, flow control and fair queuing, and the tasks that read
-//! and write it (protocol rules 1 to 6).
+//! and write it (see `docs/internals/protocol/links.md`).
 //!
 //! A connection begins with the `handshake`, and `rank` decides between two connections to the same process. The tasks
 //! of a `session` then serve it. All that is sent passes through the `outbox`, in which `fair_queue` chooses the next

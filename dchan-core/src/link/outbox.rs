@@ -1,6 +1,6 @@
 //! The send queue of one connection. It holds control messages, credit, requests, and the lanes that have frames to
 //! send, behind one lock. The writer task takes batches from it, in this order: control messages and credit, then
-//! requests, then the lanes in turn (protocol rule 5).
+//! requests, then the lanes in turn (rule `link-send-order`).
 //!
 //! - A *ready* lane has frames to send, and waits for its turn.
 //! - A *deferred* lane has been filled by a sender that may add more. It becomes ready when the sender's task yields.

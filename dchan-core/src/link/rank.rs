@@ -1,4 +1,4 @@
-//! Tie-breaking between simultaneous connections of the same two processes (protocol rule 2).
+//! Tie-breaking between simultaneous connections of the same two processes (rule `link-duplicates`).
 //!
 //! Both nodes may dial at once, or one may dial while the other still holds a dead connection. Each dial therefore has
 //! an *attempt* number above all that its node has seen, and both nodes keep the connection with the higher one.

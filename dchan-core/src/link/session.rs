@@ -381,7 +381,7 @@ impl Session {
         }
 
         // `credit_due` only names lanes. Their credit is read now, so that an older value cannot be sent after a newer
-        // one (protocol rule 13).
+        // one (rule `credit-counters`).
         control_queue.credit_due.sort_unstable();
         control_queue.credit_due.dedup();
         self.endpoint.credit(

@@ -1,4 +1,4 @@
-//! Opening workers, setting the policy for failed jobs, and stopping workers.
+//! Opening workers, setting the policy for failed jobs, and stopping workers (rule `job-shutdown`).
 
 use std::{
     fmt,

@@ -206,7 +206,7 @@ impl Peers {
         theirs: &Hello,
         path: Path,
     ) -> Result<(Arc<Peer>, Established), Refusal> {
-        // Nothing is allocated for the peer before this check (protocol rule 1).
+        // Nothing is allocated for the peer before this check (rule `link-handshake`).
         let listed = self.shared.listed_at(theirs.node);
         mine.check(theirs, connection.identity.as_ref(), listed.as_ref())?;
 

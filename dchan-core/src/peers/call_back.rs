@@ -1,4 +1,5 @@
-//! Connection reversal, for peers that this node cannot dial because they are behind a firewall or NAT.
+//! Connection reversal, for peers that this node cannot dial because they are behind a firewall or NAT
+//! (rule `link-relay`).
 //!
 //! Such a peer may still be able to dial this node. A third node that can reach both forwards a request to do so.
 //! If that fails too, the third node [relays](super::relay) the connection.

@@ -1,7 +1,7 @@
 //! The table of a peer's incoming lanes.
 //!
 //! A *tombstone* is what remains of a closed lane: the `Closed` message, which is sent again in each connection until
-//! the peer confirms it (protocol rule 20).
+//! the peer confirms it (rule `lane-confirm-end`).
 //!
 //! An *account* is the key under which an inbox keeps a lane. *Skipped* messages are those that the receiver could not
 //! decode, which `Closed` lists. A *request* asks the sending node to return credit or to close the lane.

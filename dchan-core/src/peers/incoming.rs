@@ -112,7 +112,7 @@ impl IncomingLanes {
         self.table.lock().lanes.is_current(connection)
     }
 
-    /// Handles `Attach`, with which a lane begins in each connection (protocol rule 10). Resumes a known lane, or
+    /// Handles `Attach`, with which a lane begins in each connection (rule `lane-attach`). Resumes a known lane, or
     /// answers that the lane has ended or is unknown.
     ///
     /// # Errors
@@ -503,7 +503,8 @@ impl IncomingLanes {
         RetiredLanes(table.lanes.retire_up_to(last))
     }
 
-    /// Ends retired lanes in their inboxes. Complete messages that have arrived on them are still delivered.
+    /// Ends retired lanes in their inboxes. Complete messages that have arrived on them are still delivered
+    /// (rule `lane-sender-lost`).
     pub(super) fn end_retired(&self, retired: RetiredLanes) {
         self.fewer_lanes.notify_waiters();
         for (inbox, account) in retired.0 {

@@ -1,4 +1,4 @@
-//! The worker's side of late job completions (protocol rule 26).
+//! The worker's side of late job completions (rule `job-late-done`).
 //!
 //! A job is *late* if a local worker finishes it after its lane from the peer was given up. The peer may have sent the
 //! job to another worker by then, so this node reports it, and the peer answers with a *verdict*: whether the

@@ -62,9 +62,9 @@ pub(crate) trait LaneOwner: Send + Sync {
     fn lost(&self, lane: &OutLane);
     /// Called on the first failed dial of the receiver's node since the last connection.
     fn unreachable(&self, lane: &OutLane);
-    /// Called when the receiver's process is presumed gone: it is silent, and its port is closed (protocol rule 3). The
-    /// presumption may be wrong, so the owner gives the lane up only if it has requests, or messages that may be
-    /// delivered twice or hold up their keys (rule 30).
+    /// Called when the receiver's process is presumed gone: it is silent, and its port is closed
+    /// (rule `link-presumed-gone`). The presumption may be wrong, so the owner gives the lane up only if it has
+    /// requests, or messages that may be delivered twice or hold up their keys (rule `lane-failover`).
     fn presumed_gone(&self, lane: &Arc<OutLane>);
     /// Whether the owner has sent broadcasts. The next one may then have to wait for any of its lanes.
     fn has_broadcast(&self) -> bool {
@@ -95,7 +95,7 @@ pub(crate) struct OutLane {
     pub(crate) ahead: Ahead,
     known_load: KnownLoad,
     /// Gives the version of the view that the lane announces before its next message, so that the peer's broadcasts do
-    /// not miss a new receiver that has caused the message (protocol rule 39).
+    /// not miss a new receiver that has caused the message (rule `broadcast-view-version`).
     view_sync: Arc<ViewSync>,
 }
 
@@ -218,7 +218,7 @@ impl OutLane {
     }
 
     /// Whether the receiver's process has ended: it is silent, and its port, which this node could dial before, is
-    /// closed (protocol rule 3).
+    /// closed (rule `link-presumed-gone`).
     pub(crate) fn is_lost(&self) -> bool {
         self.peer().is_some_and(|peer| peer.is_lost())
     }

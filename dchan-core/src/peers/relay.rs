@@ -1,5 +1,5 @@
-//! Relayed connections, for two nodes that cannot dial each other. A third node that is connected to both forwards
-//! their frames.
+//! Relayed connections, for two nodes that cannot dial each other (rule `link-relay`). A third node that is connected
+//! to both forwards their frames.
 //!
 //! Frames travel in batches, called *parcels*. Each parcel is a request to the relay, which passes it on in a request
 //! of its own, and answers when the other end has read it. A *circuit* is the relayed connection that these parcels

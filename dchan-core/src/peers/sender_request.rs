@@ -1,4 +1,4 @@
-//! The format of the requests about senders (protocol rule 19), and the trait of the node that answers them.
+//! The format of the requests about senders (rule `lane-close-when-done`), and the trait of the node that answers them.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};

@@ -1,4 +1,4 @@
-//! Requests about senders that have no lane to a receiver, for `close_when_done` (protocol rule 19).
+//! Requests about senders that have no lane to a receiver, for `close_when_done` (rule `lane-close-when-done`).
 //!
 //! They go to every node of a cluster. Calls of a node service would leave lanes behind, and so keep all of these
 //! connections from becoming idle.

@@ -1,5 +1,5 @@
-//! Fan-out of a message to all receivers of a channel (protocol rules 39 to 42). [`Broadcasts`] touches only the lanes
-//! and the messages that it is given.
+//! Fan-out of a message to all receivers of a channel (see `docs/internals/protocol/broadcasts.md`). [`Broadcasts`]
+//! touches only the lanes and the messages that it is given.
 //!
 //! A copy is put into the lane of each receiver in one atomic step, under the lock of the router's state. A broadcast
 //! that is cancelled while it waits has therefore reached no receiver. Each lane may overdraw its credit by one copy:
@@ -300,7 +300,8 @@ impl Route {
     /// Returns the mark for a copy in this lane, or `None` if the receiver can tell without it which broadcast this is.
     pub(super) fn mark(&self, mark: CopyMark) -> Option<CopyMark> {
         let follows = self.ahead().next_copy.load(Ordering::Relaxed) == mark.number;
-        // A receiver counts consecutive copies itself (protocol rule 40), but needs the time of a retained broadcast.
+        // A receiver counts consecutive copies itself (rule `broadcast-gaps`), but needs the time of a retained
+        // broadcast.
         if follows && mark.time.is_none() {
             None
         } else {
@@ -320,8 +321,8 @@ impl Route {
         }
     }
 
-    /// Whether the lane may accept a copy (protocol rule 39). If it lacks credit for that, requests some. Lanes with an
-    /// id from `first_new_lane` on are left out until their receivers have answered.
+    /// Whether the lane may accept a copy (rule `broadcast-copies`). If it lacks credit for that, requests some. Lanes
+    /// with an id from `first_new_lane` on are left out until their receivers have answered.
     fn admit_copy_or_ask(&self, first_new_lane: LaneId) -> CopyAdmission {
         if !self.is_open() {
             return CopyAdmission::LeftOut;

@@ -103,7 +103,7 @@ impl Choice {
         self.only.iter().all(|(key, value)| entry.has_tag(key, value))
     }
 
-    /// Whether the senders may put messages into this lane. A queue needs a worker (protocol rule 47).
+    /// Whether the senders may put messages into this lane. A queue needs a worker (rule `queue-delivery`).
     pub(super) fn may_use(&self, route: &Route) -> bool {
         !self.is_for_queue() || route.leads_to_worker()
     }

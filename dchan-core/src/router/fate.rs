@@ -1,4 +1,5 @@
-//! Decides what happens to a message that has left a lane without an outcome: it is rerouted, retried or given up.
+//! Decides what happens to a message that has left a lane without an outcome: it is rerouted, retried or given up
+//! (rules `lane-reroute` and `job-redelivery`).
 //!
 //! The decision has no side effects beyond the message itself. The dispatcher carries it out.
 //!
@@ -119,7 +120,7 @@ impl Circumstances<'_> {
     fn reason_to_end(&self, message: &Message, failure: Option<&Failure>) -> Option<Reason> {
         let Message { flags, meta, .. } = message;
         if flags.is_copy() {
-            // A copy of a broadcast belongs to one receiver (protocol rule 41).
+            // A copy of a broadcast belongs to one receiver (rule `broadcast-no-reroute`).
             return match failure {
                 Some(Failure::Unreadable) => Some(Reason::UnreadableCopy),
                 _ => Some(Reason::Left),

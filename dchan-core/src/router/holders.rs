@@ -19,7 +19,7 @@ impl Holders {
         self.count
     }
 
-    /// Counts a sender less. Returns whether that begins the retirement.
+    /// Removes a sender. Returns whether that begins the retirement.
     pub(super) fn remove(&mut self) -> bool {
         self.count -= 1;
         self.is_unannounced = self.count == 0;

@@ -1,5 +1,5 @@
-//! Routing by key with rendezvous hashing: messages with equal keys go to the same receiver, in order (protocol rule
-//! 43). [`Keys`] and [`SlotLanes`] only say which lane a key has, and touch no message.
+//! Routing by key with rendezvous hashing: messages with equal keys go to the same receiver, in order
+//! (rule `lane-keys`). [`Keys`] and [`SlotLanes`] only say which lane a key has, and touch no message.
 //!
 //! Each key maps to one of 4,096 hash slots, and each slot belongs to the receiver with the highest hash of slot and
 //! receiver id. Adding a receiver therefore moves only the slots that it wins, and nodes need no coordination.
@@ -402,8 +402,8 @@ impl Route {
     }
 
     /// Makes sure that the end of the receiver's process can be detected, for keys and broadcasts, which wait for this
-    /// very receiver until then. A refused connection proves it only if this node has reached the port before (protocol
-    /// rule 3).
+    /// very receiver until then. A refused connection proves it only if this node has reached the port before
+    /// (rule `link-presumed-gone`).
     pub(super) fn watch_process(&self) {
         if let Self::Remote(lane) = self
             && let Some(peer) = lane.peer()

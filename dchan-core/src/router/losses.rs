@@ -1,5 +1,5 @@
-//! The lost messages of a router that the application has not been told of. A shutdown reports them. Of the
-//! router, this only calls `Router::update_losses_as_counted`.
+//! The lost messages of a router that the application has not been told of (rule `lane-shutdown`). A shutdown reports
+//! them. Of the router, this only calls `Router::update_losses_as_counted`.
 //!
 //! The ledger only counts losses, so they are numbered by that count. A flush reports all numbers from the opening of its
 //! sender on. A receipt or a dead letter reports one loss, whose number is not known, and takes the newest one off.

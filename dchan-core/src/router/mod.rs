@@ -1,4 +1,4 @@
-//! Routing and load balancing: assigns each message of a namespace to one of its receivers.
+//! Routing and load balancing: assigns each message of a namespace to one of its receivers (rule `lane-routing`).
 //!
 //! All senders of a namespace on a node that have the same [routing options](choice) share one [`Router`]. It keeps a
 //! lane to each receiver in the membership view. A [`Route`] is such a lane, to another process or within this one.

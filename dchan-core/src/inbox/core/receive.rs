@@ -266,7 +266,7 @@ impl Core {
     }
 
     /// Tells a receiver that reports lost senders that a [`Sender`](crate::Sender) of its channel is presumed lost:
-    /// `node` has passed it on in a message, and its arrival was not reported (protocol rule 38).
+    /// `node` has passed it on in a message, and its arrival was not reported (rule `passed-sender`).
     pub(crate) fn on_passed_sender_lost(&mut self, node: NodeId) {
         if self.state == State::Open && self.senders.on_lost(node) {
             self.wakeup.wake();

@@ -1,5 +1,5 @@
-//! The inbox of a worker. Its messages are jobs, which are taken one by one and acknowledged in any order (protocol
-//! rules 26 to 32).
+//! The inbox of a worker. Its messages are jobs, which are taken one by one and acknowledged in any order
+//! (see `docs/internals/protocol/workers.md`).
 //!
 //! - A *slot* is the credit for one job. The worker *lends* its free slots to lanes, and *reclaims* unused ones. A job
 //!   occupies its slot until it is *settled*, which here means that it has an outcome. Only a request whose answer has
@@ -107,7 +107,7 @@ impl Core {
     }
 
     /// Sets the origin from which the ids of a lane's jobs are derived. The sending side uses the same origin, so the
-    /// ids need not be sent (protocol rule 26).
+    /// ids need not be sent (rule `job-ids`).
     pub(crate) fn set_job_origin(&mut self, account: AccountId, origin: JobOrigin) {
         if let Some(lane) = self.lanes.get_mut(account) {
             lane.jobs.set_origin(origin);
@@ -236,7 +236,7 @@ impl Core {
         let RemovedJob { id, from, announced_type, content } = self.buffer.pop_job()?;
         let PoppedJob { flags, bytes, body } = content;
 
-        // Only the bytes are freed here. The job keeps its slot until it is settled (protocol rule 28).
+        // Only the bytes are freed here. The job keeps its slot until it is settled (rule `job-slots`).
         self.lanes.window.on_taken(id.account, Volume::new(0, bytes));
         if let Some(large_requests) = &mut self.worker.large_requests {
             large_requests.on_begun(id, bytes);
@@ -417,7 +417,7 @@ impl Core {
         }
     }
 
-    // ---- jobs that the leader of the queues has lent, for which the next leader asks (protocol rule 59) ----
+    // ---- jobs that the leader of the queues has lent, for which the next leader asks (rule `queue-fencing`) ----
 
     /// Checks a job that leaves the inbox against the fence of this process, and raises that fence if the job's is
     /// higher. Returns whether the job may begin. A job without a fence always may.
@@ -462,7 +462,7 @@ impl Core {
     }
 
     /// The fenced jobs that are being processed. Each comes with a flag that is set if the job is an orphan: its lane
-    /// has ended or has no connection, so its leader may have given it up (protocol rule 82).
+    /// has ended or has no connection, so its leader may have given it up (rule `queue-orphans`).
     pub(crate) fn begun_fenced_jobs(&self) -> Vec<(FencedJob, bool)> {
         let mut jobs = Vec::new();
         for lane in self.lanes.all() {

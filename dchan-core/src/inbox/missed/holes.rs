@@ -1,4 +1,4 @@
-//! Decides when a plain receiver gets a gap (protocol rule 40).
+//! Decides when a plain receiver gets a gap (rule `broadcast-holes`).
 //!
 //! A receive loop usually ends at an error, so such a receiver gets a gap only on a channel with *events*, which are the
 //! broadcasts that are not retained. A *hole* is a run of missed broadcasts with an event among them.

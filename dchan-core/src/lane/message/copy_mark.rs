@@ -4,7 +4,7 @@ use std::fmt;
 
 use crate::wire::NextBroadcast;
 
-/// Identifies the broadcast that a copy belongs to (protocol rules 40 and 42).
+/// Identifies the broadcast that a copy belongs to (rules `broadcast-gaps` and `broadcast-retained`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct CopyMark {
     /// Identifies the sequence of broadcasts from one node on one channel.

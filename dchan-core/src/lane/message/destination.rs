@@ -10,7 +10,7 @@ pub(crate) enum Destination {
     /// Any receiver but these.
     Except(Vec<ReceiverId>),
     /// Any receiver except these, which failed to decode the message. It goes only to a receiver that can check its
-    /// type against its own (protocol rule 29).
+    /// type against its own (rule `job-redelivery`).
     Unreadable(Vec<ReceiverId>),
     /// Only this receiver. The message is not rerouted if the receiver returns it.
     Only(ReceiverId),

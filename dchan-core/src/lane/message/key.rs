@@ -1,5 +1,5 @@
 //! Message keys, hashed with SipHash-2-4 into a fixed number of hash slots. Messages with equal keys go to the same
-//! receiver, in order (protocol rule 43).
+//! receiver, in order (rule `lane-keys`).
 
 use std::{
     convert::Infallible,

@@ -41,7 +41,7 @@ pub(crate) struct Meta {
     pub(crate) attempt: Option<Box<Attempt>>,
     /// Identifies a copy of a broadcast, unless it follows the previous copy in its lane.
     pub(crate) copy: Option<CopyMark>,
-    /// The hash of the key that selects the receiver (protocol rule 43).
+    /// The hash of the key that selects the receiver (rule `lane-keys`).
     pub(crate) key: Option<Key>,
     pub(crate) destination: Destination,
     /// The node is shutting down, so the current attempt is the last.

@@ -1,4 +1,4 @@
-//! Closing and aborting a lane, and the outcome of the messages left in it.
+//! Closing and aborting a lane, and the outcome of the messages left in it (rule `lane-close`).
 //!
 //! A lane ends in order when it is [stopped](Outbound::stop) and its receiver reports it as
 //! [closed](Outbound::on_closed). Otherwise it is [aborted](Outbound::abort). Either way, each unsettled message is
@@ -21,7 +21,7 @@ impl Outbound {
     ///
     /// Returns the unsent messages for rerouting. It returns none while a large message is partly sent. Except in a
     /// lane to a worker, it also returns none while sent messages may still come back, because those must be rerouted
-    /// first (protocol rule 21); all are then returned when the lane ends. The receiver repeats its `Stop` on each
+    /// first (rule `lane-reroute`); all are then returned when the lane ends. The receiver repeats its `Stop` on each
     /// connection, so messages that were lost with the last connection are returned as well.
     pub(crate) fn stop(&mut self) -> Vec<Returned> {
         if self.phase == Phase::Ended {
@@ -91,7 +91,7 @@ impl Outbound {
 
     /// Ends the lane without a response from its receiver, because the receiver does not know the lane, its process is
     /// gone, or it was unreachable for too long. Returns the unsent messages and the at-least-once messages. The
-    /// outcome of the others is unknown (protocol rule 23).
+    /// outcome of the others is unknown (rule `lane-unknown`).
     pub(crate) fn abort(&mut self) -> Vec<Returned> {
         let sent = self.sent.messages;
         let mut messages = Vec::new();
@@ -117,7 +117,7 @@ impl Outbound {
             if message.flags.has(Flags::AT_LEAST_ONCE) {
                 let mut redelivered = Returned::new(message, Some(why.clone()));
                 if self.leads_to_worker() {
-                    // The worker may still finish the job, and then reports it by this number (protocol rule 26).
+                    // The worker may still finish the job, and then reports it by this number (rule `job-late-done`).
                     redelivered.number_at_worker = Some(seq);
                 }
                 returned.push(redelivered);

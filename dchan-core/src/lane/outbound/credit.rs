@@ -9,7 +9,7 @@
 use super::{Outbound, Phase};
 use crate::{id::ConnectionNumber, lane::Volume};
 
-/// The credit in the current connection, counted from the lane's beginning (protocol rule 13).
+/// The credit in the current connection, counted from the lane's beginning (rule `credit-counters`).
 #[derive(Debug, Default)]
 #[cfg_attr(test, derive(Clone, Hash))]
 pub(super) struct Limits {

@@ -17,7 +17,7 @@ const MAX_CREDIT: u64 = 1 << 42;
 
 impl Outbound {
     /// Handles the answer to `Attach`: frames that have not arrived become unsent again, and the lane gets new credit
-    /// (protocol rule 10). An answer from another connection is ignored. Returns the skipped messages.
+    /// (rule `lane-reconnect`). An answer from another connection is ignored. Returns the skipped messages.
     pub(crate) fn on_resumed(
         &mut self,
         connection: ConnectionNumber,

@@ -1,8 +1,8 @@
-//! The sending side of a lane to a worker, which acknowledges jobs individually and in any order (protocol rule 26).
+//! The sending side of a lane to a worker, which acknowledges jobs individually and in any order (rule `job-reports`).
 //!
 //! Like any receiver, the worker first acknowledges the arrival of messages, in order. The lane still keeps each
 //! message until the worker [reports](crate::wire::Report) its outcome: the job is *done*, or it is *nacked*, which
-//! means that the worker returns it unfinished. A worker's credit in messages is its *slots* (protocol rule 27).
+//! means that the worker returns it unfinished. A worker's credit in messages is its *slots* (rule `job-slots`).
 //!
 //! Two things are called *settled* here. `Outbound::settled`, the field, is the number below which jobs have *arrived*
 //! at the worker. `Jobs` knows which of those have been reported, and only these are really settled.
@@ -338,7 +338,7 @@ impl Outbound {
     }
 
     /// Returns the unused slots that the worker has reclaimed, except those that permits hold or that messages are
-    /// about to use (protocol rule 27). `waiting` is the number of this node's messages that wait for a slot; the slots
+    /// about to use (rule `job-slots`). `waiting` is the number of this node's messages that wait for a slot; the slots
     /// kept for them are returned once [no message is waiting](Self::return_unneeded_slots). The result is whether the
     /// lane has a `Want` to send.
     pub(crate) fn on_reclaim_from_worker(

@@ -121,7 +121,7 @@ impl Outbound {
     }
 
     /// Moves the lane to `connection`, and appends `Attach` to `out`. This is one step, so that nothing of an older
-    /// connection counts afterwards (protocol rule 11).
+    /// connection counts afterwards (rule `lane-reconnect`).
     fn attach(&mut self, connection: ConnectionNumber, out: &mut FrameBatch) {
         self.detach();
         self.resumes = self.was_announced();
@@ -140,7 +140,7 @@ impl Outbound {
     }
 
     /// Takes an outgoing lane out of its connection, which is gone. Its messages stay, and its unused credit is void
-    /// (protocol rule 13).
+    /// (rule `credit-counters`).
     pub(crate) fn detach(&mut self) {
         if self.phase != Phase::Ended {
             self.phase = Phase::Detached;
@@ -205,7 +205,7 @@ impl Outbound {
             return false;
         };
 
-        // The messages get their numbers here (protocol rule 8).
+        // The messages get their numbers here (rule `lane-sequence`).
         let header = DataHeader {
             frame_no: self.next_frame,
             first_seq: self.sent.messages,
@@ -241,7 +241,8 @@ impl Outbound {
     /// Makes the frame at the front fit into the remaining `credit`, and splits it if only some of its messages fit.
     /// Returns how much may be sent. If nothing fits, returns `None` and requests credit.
     fn fit_front_into(&mut self, credit: Volume) -> Option<Volume> {
-        // The first chunk of a large message is sent only when there is credit for all its chunks (protocol rule 16).
+        // The first chunk of a large message is sent only when there is credit for all its chunks
+        // (rule `credit-large-messages`).
         if let Some(large_bytes) = self.large_bytes_at_front() {
             if !self.signals.large_granted && large_bytes > credit.bytes {
                 self.request_large_credit();

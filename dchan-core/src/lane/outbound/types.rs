@@ -1,5 +1,5 @@
 //! The sender's half of schema evolution: announces message types, so that the receiver can convert messages to its own
-//! type (protocol rule 10).
+//! type (rule `lane-schemas`).
 //!
 //! The receiver gets a [schema](crate::codec::schema), which is extended whenever a message needs more of it. The
 //! extension is sent immediately before the frame of that message, and retransmitted with it. A type applies to all

@@ -1,4 +1,4 @@
-//! The division of a receiver's capacity into standing credit, headroom and shares (protocol rule 14).
+//! The division of a receiver's capacity into standing credit, headroom and shares (rule `credit-shares`).
 //!
 //! ```text
 //! | standing credit, for each lane | headroom | the rest, in equal parts for the lanes that want credit |

@@ -1,4 +1,4 @@
-//! The large messages that a window has granted credit for, until they have arrived (protocol rule 16).
+//! The large messages that a window has granted credit for, until they have arrived (rule `credit-large-messages`).
 //!
 //! A large message may take long to arrive, and must not hold up the other lanes meanwhile. Two kinds therefore do not
 //! count against the capacity before they are complete:

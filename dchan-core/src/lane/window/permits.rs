@@ -1,4 +1,4 @@
-//! Overdrafts for lanes whose permits hold all their credit (protocol rule 14).
+//! Overdrafts for lanes whose permits hold all their credit (rule `credit-overdraft`).
 //!
 //! Idle lanes keep their standing credit, which may be all of a small capacity. A sender that holds a permit and sends another
 //! message would then wait for ever at an empty receiver, because no taken message brings new credit. So it says that its

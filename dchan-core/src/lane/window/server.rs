@@ -1,4 +1,4 @@
-//! The standing slots of a server, with which an idle server answers in one round trip (protocol rule 27).
+//! The standing slots of a server, with which an idle server answers in one round trip (rule `call-standing-slots`).
 //!
 //! A server is a worker whose jobs are requests. It lends slots to waiting lanes like any [worker](super::worker), and
 //! also a few unasked to each lane that is a *holder*. At most half as many lanes as there are slots are holders: those

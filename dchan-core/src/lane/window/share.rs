@@ -1,4 +1,5 @@
-//! Fair sharing of a receiver's credit: granting it to waiting lanes, and reclaiming it from others.
+//! Fair sharing of a receiver's credit: granting it to waiting lanes, and reclaiming it from others
+//! (rules `credit-shares` and `credit-reclaim`).
 //!
 //! A lane that is short of credit joins a queue. [`Window::balance`] *tops up* the lanes in that queue to what they are
 //! *entitled* to: their standing credit, or their share if they want more. If too little is free, it *reclaims* credit:
@@ -187,7 +188,7 @@ impl Window {
             others.filter(|id| !self.is_short_of_bytes(*id)).collect()
         } else {
             // No message will free capacity. A lane with insufficient credit cannot return what it has for a message
-            // that it has already accepted, and the first lane may be waiting for exactly that (protocol rule 15).
+            // that it has already accepted, and the first lane may be waiting for exactly that (rule `credit-reclaim`).
             others
                 .filter(|id| self.accounts.get(id).is_some_and(Account::has_insufficient_credit))
                 .collect()

@@ -1,5 +1,5 @@
-//! The prefetch limit of a worker: it never has more jobs, buffered or in transit, than it has slots (protocol rule
-//! 27). A slot is one message of credit.
+//! The prefetch limit of a worker: it never has more jobs, buffered or in transit, than it has slots
+//! (rule `job-slots`). A slot is one message of credit.
 //!
 //! A plain receiver grants credit in advance. A worker lends its slots only to lanes in which a message is waiting, in
 //! FIFO order. A lane keeps an unused slot until another lane needs one. The worker then reclaims it, and the lane
@@ -86,7 +86,7 @@ impl Window {
         }
     }
 
-    /// Lends the worker's free slots to waiting lanes in order (protocol rule 27). If there are too few, the result
+    /// Lends the worker's free slots to waiting lanes in order (rule `job-slots`). If there are too few, the result
     /// also lists the lanes to reclaim unused slots from.
     pub(super) fn lend_slots(&mut self) -> Grants {
         let mut grants = Grants::default();

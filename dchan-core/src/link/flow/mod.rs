@@ -1,4 +1,5 @@
-//! Connection-level flow control: a BBR-style window that limits the bytes in flight to a peer.
+//! Connection-level flow control: a BBR-style window that limits the bytes in flight to a peer
+//! (rule `link-send-window`).
 //!
 //! A transport may buffer megabytes, and heartbeats and Raft messages would queue behind them (bufferbloat). The node
 //! therefore never has more than one window in flight. The window is about the path's bandwidth-delay product (its rate

@@ -1,5 +1,5 @@
 //! The broadcasts in a lane: which copies it holds for a receiver that may miss them, and what it tells of those that it has
-//! left out (protocol rules 39 and 40).
+//! left out (rules `broadcast-may-miss` and `broadcast-gaps`).
 
 use std::sync::Arc;
 

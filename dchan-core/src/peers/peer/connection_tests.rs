@@ -164,7 +164,7 @@ impl Wake for Observer {
     }
 }
 
-/// Otherwise a follower could subscribe to a stream through a relay (protocol rule 73).
+/// Otherwise a follower could subscribe to a stream through a relay (rule `tree-parents`).
 #[tokio::test(start_paused = true)]
 async fn a_relayed_connection_never_passes_for_a_direct_one() {
     for path in [Path::Direct, Path::Relayed] {

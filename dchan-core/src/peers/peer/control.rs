@@ -305,7 +305,8 @@ impl Endpoint for Arc<Peer> {
     ) {
         controls.extend(self.incoming.take_all_updates(connection, lanes));
 
-        // A job's handler may have opened a receiver, and the job's outcome may cause a broadcast (protocol rule 39).
+        // A job's handler may have opened a receiver, and the job's outcome may cause a broadcast
+        // (rule `broadcast-view-version`).
         let has_outcomes = controls.iter().any(|control| matches!(control, Control::Report(_)));
         if has_outcomes && let Some(version) = self.take_view_announcement(connection) {
             controls.push_front(Control::View(version));

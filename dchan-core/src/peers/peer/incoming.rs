@@ -30,7 +30,7 @@ impl Peer {
         let mut frame = LaneFrame::decode(payload)?;
         if let Some(reference) = reference {
             // The frame only names a range of a stream of broadcasts, which this node has got before. Those bytes are
-            // put back as its body (protocol rule 70). There are none if the connection has ended.
+            // put back as its body (rule `tree-streams`). There are none if the connection has ended.
             let is_chunk = matches!(frame, LaneFrame::Chunk(..));
             let Some(body) = self.streams.resolve(connection, &reference, is_chunk)? else {
                 return Ok(0);

@@ -88,7 +88,7 @@ impl Peer {
     }
 
     /// Aborts a lane whose receiver has violated the protocol, as that would otherwise recur in each connection
-    /// (protocol rule 25). Returns the error that ends the connection.
+    /// (rule `lane-violation`). Returns the error that ends the connection.
     fn fail_outgoing(&self, lane: &Arc<OutLane>, fault: &LaneFault) -> ProtocolError {
         self.abort_and_replace_lane(lane);
         ProtocolError::in_lane(lane.id, fault)
@@ -109,7 +109,7 @@ impl Peer {
         }
     }
 
-    /// Handles `Resumed`, the answer to a lane's `Attach` in this connection (protocol rule 10).
+    /// Handles `Resumed`, the answer to a lane's `Attach` in this connection (rule `lane-reconnect`).
     pub(super) fn on_resumed(
         &self,
         connection: ConnectionNumber,

@@ -1,5 +1,5 @@
 //! Fast failure detection: presumes that a peer's process is gone when it is silent and its port refuses connections,
-//! long before its lanes time out.
+//! long before its lanes time out (rules `link-presumed-gone` and `link-witnesses`).
 //!
 //! Only a new process of the same node would prove it, because proxies, port forwarding and moved hosts also refuse
 //! connections. The presumption therefore only triggers the redelivery of at-least-once messages. If the port was
@@ -299,7 +299,7 @@ impl Peer {
     }
 
     /// Gives up the lanes to the receivers of private channels in the peer's process, unless it was heard again. Such a
-    /// receiver is in no view and has no successor, so this closes its senders (protocol rule 37).
+    /// receiver is in no view and has no successor, so this closes its senders (rule `private-channel`).
     fn end_private_channels_if_lost(&self) {
         // Held until all lanes have ended, so that a new connection does not attach lanes that are about to end.
         let _transition = self.transition_lock.lock();

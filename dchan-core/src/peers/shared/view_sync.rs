@@ -1,4 +1,4 @@
-//! Causal consistency between opening a receiver and broadcasts (protocol rule 39).
+//! Causal consistency between opening a receiver and broadcasts (rule `broadcast-view-version`).
 //!
 //! The membership view reaches nodes at different times, so a message can arrive before the local view contains a
 //! receiver that has caused it. A node therefore *announces* the highest version in which it has opened a receiver, or

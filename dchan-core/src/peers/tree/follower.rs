@@ -152,7 +152,7 @@ impl Follower {
 
         let mut state = self.state.lock();
         if self.total_memory.load(Relaxed) >= self.shared.config.limits.retained {
-            // The streams are out of memory. The origin's lanes then send the bytes (protocol rule 71).
+            // The streams are out of memory. The origin's lanes then send the bytes (rule `tree-fallback`).
             self.stop();
             return self.tell(Status::Full);
         }
@@ -316,7 +316,7 @@ impl Follower {
         }
     }
 
-    /// Asks a parent for the parts that follow those which this node has (protocol rule 73).
+    /// Asks a parent for the parts that follow those which this node has (rule `tree-parents`).
     fn subscribe(&self, parent: &Arc<Outbox>) -> Subscription {
         let from = self.feeder.with_log(|log| log.head());
         parent.control(Control::Tree(TreeNote::Subscribe(self.stream, from)));

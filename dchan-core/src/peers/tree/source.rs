@@ -11,7 +11,7 @@
 //!
 //! A broadcast first waits among the [pending](Pending) pieces, and is *released* into the stream when the window
 //! allows. The *head* is the end of the stream, and the *floor* is the offset up to which all followers have confirmed
-//! it. The head stays at most one window above the floor (protocol rule 74).
+//! it. The head stays at most one window above the floor (rule `tree-window`).
 
 mod pending;
 mod supervisor;
@@ -222,7 +222,7 @@ impl Source {
     }
 
     /// Accepts a confirmation if its hash shows that the follower has the same bytes as this node, whoever has relayed
-    /// them (protocol rule 72). Otherwise dismisses the follower.
+    /// them (rule `tree-hashes`). Otherwise dismisses the follower.
     fn on_confirmed(&self, state: &mut State, node: NodeId, offset: u64, digest: Digest) {
         let is_progress = state.plan.confirmed(node).is_some_and(|confirmed| offset > confirmed);
         if !is_progress {
@@ -338,7 +338,7 @@ impl State {
     }
 }
 
-/// Decides for one lane whether its next frame has the bytes, has a reference, or waits (protocol rule 71).
+/// Decides for one lane whether its next frame has the bytes, has a reference, or waits (rule `tree-fallback`).
 struct LaneCarrier<'a> {
     source: &'a Source,
     lane: &'a OutLane,

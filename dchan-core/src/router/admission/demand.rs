@@ -1,4 +1,4 @@
-//! Counts the messages that wait for credit, and tells the lanes that it is given what to request or return for them.
+//! Counts the messages that wait for credit, and tells lanes what to request or return for them.
 //!
 //! Senders read the counts to leave enough credit for these messages. Lanes read them to decide whether to request more
 //! credit, or to return the slots of a worker.

@@ -1,4 +1,4 @@
-//! Keeps the order of the requests that wait for a slot: at each server, the oldest goes first (protocol rule 33).
+//! Keeps the order of the requests that wait for a slot: at each server, the oldest goes first (rule `call-order`).
 //!
 //! A request that has to wait takes a *place*, which has a number. Requests for any server wait for each other here,
 //! and only the oldest enters the line. Requests for one server wait for each other in a queue of the caller. Between

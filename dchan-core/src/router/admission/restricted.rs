@@ -1,7 +1,7 @@
 //! Counts the waiting messages that may not go to every receiver: requests to one server or to all but one, and jobs
 //! that avoid the worker where they failed.
 //!
-//! A worker lends a slot, the credit for one job, only to a lane in which a message is waiting (protocol rule 27). A
+//! A worker lends a slot, the credit for one job, only to a lane in which a message is waiting (rule `job-slots`). A
 //! lane must therefore not keep a slot for a message that will go elsewhere, or the worker would be idle while other
 //! nodes have messages for it.
 //!

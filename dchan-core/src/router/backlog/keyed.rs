@@ -1,7 +1,7 @@
 //! The part of the backlog whose receivers are decided by keys, with the order of each key preserved.
 //!
 //! A job *blocks* its key from the moment when it is first offered to a worker until it is settled. Later messages with
-//! that key wait *behind* it, and the first of them inherits the block (protocol rule 43).
+//! that key wait *behind* it, and the first of them inherits the block (rule `job-keys`).
 //!
 //! A *slot* is a hash slot here: one of the 4,096 groups into which keys are hashed. All keys of a slot have the same
 //! receiver, but a job blocks only its own key. A *returned* message was in a lane, and has come back without an

@@ -1,7 +1,7 @@
 //! Encodes a broadcast once for all lanes to other nodes. It touches only those lanes and their [`Source`].
 //!
 //! Each lane then holds only a slice of the shared bytes. The router's [`Source`] decides whether those travel directly
-//! or through a tree of relays (protocol rules 70 to 75).
+//! or through a tree of relays (see `docs/internals/protocol/broadcasts.md#streams-and-trees`).
 //!
 //! A value's *shape* is a fingerprint of the serde calls that encode it. A lane uses it to find out whether its
 //! receiver needs more of the type's schema. A type that postcard cannot represent is *named*: written with field

@@ -202,7 +202,8 @@ impl Router {
     }
 
     /// Gives the retained broadcast to a receiver that has missed the last broadcasts, or tells it how many it has
-    /// missed (protocol rules 40 and 42). Called without any lock when its lane has credit or has settled messages.
+    /// missed (rules `broadcast-gaps` and `broadcast-retained`). Called without any lock when its lane has credit or
+    /// has settled messages.
     #[inline]
     pub(super) fn catch_up(&self, route: &Route) {
         if route.ahead().has_missed.load(Ordering::Acquire) {

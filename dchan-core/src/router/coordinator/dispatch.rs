@@ -46,8 +46,8 @@ use crate::{
 /// How often a router checks the memory budget while it is exhausted. Other channels release memory without notice.
 const BUDGET_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A message is given up once so many receivers have failed to decode it and have left. A program that ends at that
-/// error would otherwise get the message again after each restart, for ever.
+/// A message is given up once so many receivers have failed to decode it and have left (rule `lane-undecodable`). A
+/// program that ends at that error would otherwise get the message again after each restart, for ever.
 const MAX_DEPARTED_RECEIVERS: usize = 15;
 
 /// A part of the router's [`State`] that the whole coordinator can read, but only this module can change.

@@ -72,7 +72,7 @@ impl Router {
 
         // A queue asks for slots in advance, because a burst reaches only the workers that have lent some
         // before it. Once the worker has reclaimed slots for another lane, they are requested only for jobs that wait
-        // (protocol rule 27).
+        // (rule `job-slots`).
         if self.choice.is_for_queue() && !out.lane.has_returned_credit() {
             out.lane.request_credit();
         }
@@ -169,7 +169,7 @@ impl LaneOwner for Router {
     }
 
     /// Gives up the lane at once, instead of after a timeout, if it has requests, or if its messages can be
-    /// redelivered or hold up their keys (protocol rule 30).
+    /// redelivered or hold up their keys (rule `lane-failover`).
     fn presumed_gone(&self, lane: &Arc<OutLane>) {
         // Its keys move to others, and broadcasts do not wait for a process that is lost. This comes first, so that no
         // keyed message enters the lane after the decision below.
@@ -194,7 +194,7 @@ impl LaneOwner for Router {
 
     /// Settles jobs that a worker has finished after its lane was given up, and returns for each whether that is its
     /// first outcome. Jobs that are still in the backlog are not redelivered. A job that another worker already has
-    /// stays in flight until it is settled there too (protocol rule 26).
+    /// stays in flight until it is settled there too (rule `job-late-done`).
     fn done_late(&self, receipts: &[Arc<ReceiptCell>]) -> Vec<bool> {
         let done: BTreeSet<_> = receipts.iter().map(Arc::as_ptr).collect();
         let is_done = |message: &Message| {

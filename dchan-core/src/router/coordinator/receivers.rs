@@ -81,7 +81,7 @@ impl Router {
     }
 
     /// Opens the lane to the receiver of a private channel, which is not in the membership view and the only one of
-    /// this router. If that lane ends, the receiver counts as gone (protocol rule 37).
+    /// this router. If that lane ends, the receiver counts as gone (rule `private-channel`).
     pub(crate) fn connect(&self, receiver: ReceiverId, node: NodeId) {
         let is_first_call = self.receivers.set_only(receiver, node);
         if !is_first_call {

@@ -1,4 +1,5 @@
-//! What senders call to put a message into one lane: at once, after waiting for credit, by key, or with a permit.
+//! What senders call to put a message into one lane: at once, after waiting for credit, by key, or with a permit
+//! (rule `lane-accept`).
 //!
 //! A sender first tries without waiting, and then calls the variant `_in_line`, which waits for credit. The `balancer`
 //! decides the order in which lanes are tried, `demand` and `line` decide which credit the message may use, and the

@@ -1,4 +1,4 @@
-//! Explains an empty result: finds a job that a slightly different selection has.
+//! Explains an empty result: finds a job that a slightly different selection has (rule `select-near-misses`).
 
 use std::{fmt, time::Duration};
 

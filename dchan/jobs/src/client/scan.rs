@@ -1,4 +1,4 @@
-//! Goes through the jobs of a selection page by page, to count, list, export or change them.
+//! Goes through the jobs of a selection page by page, to count, list, export or change them (rule `select-changes`).
 //!
 //! The leader keeps nothing between two pages. So a scan goes on after a failover, and ends when its client does.
 

@@ -1,4 +1,5 @@
-//! Counts all failed jobs of a queue by their reasons, in pages, and keeps the result until they change.
+//! Counts all failed jobs of a queue by their reasons, in pages, and keeps the result until they change
+//! (rule `select-failures`).
 //!
 //! A first pass samples the reasons, so that rare ones cannot take the room of frequent ones. A second pass counts.
 

@@ -130,7 +130,7 @@ pub(super) fn publish(
     Outcome::Published { added: taking.len() as u32, known, missed: missing.len() as u32 }
 }
 
-/// Counts an event that a queue misses, unless it is known to have missed that one before.
+/// Counts an event that a queue misses, unless it is known to have missed that one before (rule `topic-misses`).
 ///
 /// A repeat can be the first miss, if the queue has subscribed since. So the queue keeps each miss like the outcome of a job.
 fn count_miss(

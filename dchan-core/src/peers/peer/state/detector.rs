@@ -1,4 +1,4 @@
-//! The evidence that a peer's process is gone, and what is known of its port (protocol rule 3).
+//! The evidence that a peer's process is gone, and what is known of its port (rule `link-presumed-gone`).
 //!
 //! This module has no tasks or I/O. [`presumption`](crate::peers::peer::presumption) explains the method, dials, and
 //! acts on the result.

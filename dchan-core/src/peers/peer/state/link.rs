@@ -1,5 +1,5 @@
-//! Which connection to a peer is the current one, which process it leads to, and how the last one ended (protocol rules
-//! 2 and 6).
+//! Which connection to a peer is the current one, which process it leads to, and how the last one ended
+//! (rules `link-duplicates` and `link-close`).
 //!
 //! - A *boot* id names one process of the peer, and the *incarnation* is a counter that tells the later of two.
 //! - The *rank* decides between two connections to the same process: the later attempt to dial wins.

@@ -1,5 +1,5 @@
 //! The sender's side of late job completions. Jobs that a worker of the peer held when their lane ended are redelivered
-//! to other workers, but the original worker may still finish them. The first `done` counts (protocol rule 26).
+//! to other workers, but the original worker may still finish them. The first `done` counts (rule `job-late-done`).
 //!
 //! A job's *number* is its position in its lane. Its *receipt* is the shared cell that takes its outcome, once. The
 //! *verdict* tells the worker's node whether its `done` *counts*, which means that it was the one that settled the job.

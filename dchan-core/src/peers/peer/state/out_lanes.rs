@@ -12,8 +12,8 @@ use crate::{
 #[derive(Default)]
 pub(in crate::peers) struct OutLanes {
     open: BTreeMap<LaneId, Arc<OutLane>>,
-    /// The end of these lanes is sent again in each connection, as one may break before the frames arrive (protocol
-    /// rule 20).
+    /// The end of these lanes is sent again in each connection, as one may break before the frames arrive
+    /// (rule `lane-confirm-end`).
     given_up: BTreeMap<LaneId, GivenUpLane>,
 }
 

@@ -98,7 +98,7 @@ impl Source {
         self.dismiss_followers(state, survey);
 
         // The plan finds the followers that get the stream too slowly or not at all, and blames them or their parents
-        // (protocol rule 75).
+        // (rule `tree-repair`).
         let is_held_up = head >= floor + state.plan.window();
         let stream = StreamState { head, is_held_up, rate: load.rate() };
         for event in state.plan.judge(stream, now) {
