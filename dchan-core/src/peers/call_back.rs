@@ -327,19 +327,19 @@ pub(super) fn warn_if_unreachable(peer: &Arc<Peer>) {
 
     let caller = peer.clone();
     peer.shared.spawn_until_stopped(async move {
-let shared = &caller.shared;
-            sleep(shared.config.times.handshake).await;
-            if !shared.was_dialled.load(Relaxed)
-                && let Some(held) = shared.log.pass("call back")
-            {
-                let own = &shared.me.addr;
-                let suppressed = held.lines();
-                warn!(
-                    peer = %caller.id, %own, suppressed,
-                    "a peer cannot dial this node, which has dialled it instead: check that the port is open and that other machines can reach the advertised address"
-                );
-            }
-        });
+        let shared = &caller.shared;
+        sleep(shared.config.times.handshake).await;
+        if !shared.was_dialled.load(Relaxed)
+            && let Some(held) = shared.log.pass("call back")
+        {
+            let own = &shared.me.addr;
+            let suppressed = held.lines();
+            warn!(
+                peer = %caller.id, %own, suppressed,
+                "a peer cannot dial this node, which has dialled it instead: check that the port is open and that other machines can reach the advertised address"
+            );
+        }
+    });
 }
 
 #[cfg(test)]
