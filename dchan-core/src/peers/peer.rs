@@ -243,7 +243,8 @@ impl Peer {
         }
     }
 
-    /// Waits until the membership view has a [new entry](Self::on_listed) for the peer. For the dialling task alone.
+    /// Waits until the membership view has a [new entry](Self::on_listed) for the peer. Only the dialling task may
+    /// call this.
     pub(super) fn listed(&self) -> Notified<'_> {
         self.listed.notified()
     }

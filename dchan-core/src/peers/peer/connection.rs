@@ -110,7 +110,7 @@ impl Peer {
         });
     }
 
-    /// Dials the peer once, unless it is connected or was dialled for that lately, to forward another node's request.
+    /// Dials the peer once to forward another node's request, unless it is connected or was dialled for that lately.
     pub(in crate::peers) async fn dial_for_other(self: &Arc<Self>, at: &Addr) {
         self.forward_dials.dial(self, at).await;
     }
@@ -150,8 +150,8 @@ impl Peer {
         Ok(())
     }
 
-    /// Counts a failed dial. Tells the routers of the lanes if it is the first since the last connection. Otherwise
-    /// returns the label of the previous one.
+    /// Counts a failed dial, and tells the routers of the lanes if it is the first since the last connection. Returns
+    /// the label of the previous failed dial, or `None` if this is the first.
     pub(in crate::peers) fn on_dial_failed(&self, failed: &DialError) -> Option<&'static str> {
         self.counters.dials_failed.count(failed.label);
 

@@ -194,7 +194,7 @@ impl PeerState {
         self.wants.take_call_back()
     }
 
-    /// Wants a connection until [`remove_guard`](Self::remove_guard) is called as often.
+    /// Wants a connection until the matching call of [`remove_guard`](Self::remove_guard).
     pub(super) fn add_guard(&mut self) {
         self.wants.add_guard();
     }
