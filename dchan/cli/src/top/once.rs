@@ -1,6 +1,6 @@
 //! Prints a single report, for `--once` and `--json`.
 
-use std::{io, time::Duration};
+use std::time::Duration;
 
 use anyhow::anyhow;
 use dchan::{Node, overview::Snapshot};
@@ -23,7 +23,6 @@ use crate::{
     node::{shut_down, start_viewer},
     output::write_to_stdout,
     stop::Stop,
-    terminal::shows_colour,
 };
 
 /// How long to look for a node: a script must not wait for ever.
@@ -88,10 +87,9 @@ fn json(snapshot: &Snapshot) -> Result<String, Failure> {
 /// The report as text, with colours if stdout is a terminal that has them.
 fn text(timed: &TimedSnapshot) -> String {
     let terminal = Capabilities::of_terminal();
-    let has_colour = shows_colour(io::stdout());
     report(timed, terminal)
         .iter()
-        .map(|line| to_text(line, has_colour) + "\n")
+        .map(|line| to_text(line, terminal.has_colour) + "\n")
         .collect()
 }
 
