@@ -79,7 +79,11 @@ pub fn escape_json(json: String) -> String {
     if json.is_ascii() && !json.contains('\x7f') {
         return json;
     }
-    escape(&json, TextForm::Json).into_owned()
+
+    match escape(&json, TextForm::Json) {
+        Cow::Borrowed(_) => json,
+        Cow::Owned(escaped) => escaped,
+    }
 }
 
 /// Returns a text in double quotes. Use it in place of `{:?}`, which also escapes the vowels of Hindi and parts of emoji.

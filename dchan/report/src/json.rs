@@ -73,9 +73,11 @@ impl<'a> JsonWriter<'a> {
     /// Writes text that is already JSON, on a single line.
     fn raw<E: Error>(self, json: &str) -> Result<(), E> {
         // In valid JSON, these characters are whitespace. All other non-printable characters are inside strings.
-        let line = json.replace(['\n', '\r', '\t'], "");
-        let end = line.ceil_char_boundary(self.limit.saturating_add(1));
-        self.put::<E>(escape(&line[..end], TextForm::Json))?;
+        for piece in pieces(json) {
+            self.to
+                .push_str(&escape(&piece.replace(['\n', '\r', '\t'], ""), TextForm::Json));
+            self.check_length::<E>()?;
+        }
 
         // The text is validated after it is written, because a preview has only its start, which is not valid JSON.
         serde_json::from_str::<IgnoredAny>(json).map(drop).map_err(E::custom)
@@ -240,15 +242,29 @@ impl std::fmt::Display for JsonText<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         // Most texts need no escape, and then no allocation either.
         let is_plain = |byte| matches!(byte, b' '..=b'~') && !matches!(byte, b'"' | b'\\');
-        if self.0.bytes().all(is_plain) {
-            f.write_char('"')?;
-            f.write_str(self.0)?;
-            return f.write_char('"');
-        }
 
-        let json = serde_json::to_string(self.0).map_err(|_| std::fmt::Error)?;
-        f.write_str(&escape_json(json))
+        f.write_char('"')?;
+        if self.0.bytes().all(is_plain) {
+            f.write_str(self.0)?;
+        } else {
+            for piece in pieces(self.0) {
+                let json = escape_json(serde_json::to_string(piece).map_err(|_| std::fmt::Error)?);
+                f.write_str(&json[1..json.len() - 1])?;
+            }
+        }
+        f.write_char('"')
     }
+}
+
+/// Splits a text, so that it can be escaped without a copy of the whole, which could take six times its size.
+fn pieces(mut text: &str) -> impl Iterator<Item = &str> {
+    const MAX_PIECE_BYTES: usize = 4096;
+
+    std::iter::from_fn(move || {
+        let (piece, rest) = text.split_at(text.floor_char_boundary(MAX_PIECE_BYTES));
+        text = rest;
+        (!piece.is_empty()).then_some(piece)
+    })
 }
 
 #[cfg(test)]
@@ -296,6 +312,13 @@ mod tests {
         let expected = r#""\u001b[2J\u007f\u009b\u202e\ufeff\u0000 it's""#;
         assert_eq!(json, expected);
         assert_eq!(serde_json::from_str::<String>(&json).unwrap(), text);
+    }
+
+    #[test]
+    fn a_long_text_is_escaped_whole() {
+        let text = "\"漢\u{202e}".repeat(5000);
+        let expected = format!("\"{}\"", r#"\"漢\u202e"#.repeat(5000));
+        assert_eq!(JsonText(&text).to_string(), expected);
     }
 
     #[test]
