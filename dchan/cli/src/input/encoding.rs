@@ -111,10 +111,7 @@ pub(super) fn lacks_mark(head: &[u8], format: Format) -> bool {
     }
 
     // JSON begins with ASCII. A text in another script may have none but its newlines.
-    let Some(newline) = memchr::memchr(b'\n', head).filter(|_| format == Format::Text) else {
-        return false;
-    };
-    head[..newline].ends_with(b"\0") || head[newline..].starts_with(b"\n\0")
+    format == Format::Text && head.array_windows().any(|pair| matches!(pair, b"\n\0" | b"\0\n"))
 }
 
 /// Reads a wide encoding as UTF-8. An invalid character is an error, which comes after all characters before it.

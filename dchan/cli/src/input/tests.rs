@@ -201,7 +201,7 @@ fn json_and_text_are_the_same_in_each_encoding() {
 
 #[test]
 fn a_wide_encoding_without_its_mark_is_refused_by_name() {
-    let texts = [("1\n2\n", Format::Json), ("a", Format::Text), ("дом\nсад\n", Format::Text)];
+    let texts = [("1\n2\n", Format::Json), ("a", Format::Text), ("上海\n北京\n", Format::Text)];
     for (text, format) in texts {
         for input in wide(text) {
             let (found, ended) = shown(&*input, format, b'\n', 1000);

@@ -95,6 +95,9 @@ fn hint(message: &[u8], line: usize, column: usize) -> Option<&'static str> {
         }
         [b'#', ..] | [b'/', b'/' | b'*', ..] => Some(" (JSON has no comments)"),
         [b'\'', ..] => Some(" (strings in JSON have double quotes)"),
+        _ if text[..column - 1].ends_with(b"\r") => {
+            Some(" (lines must end with a newline, and not with a carriage return alone)")
+        }
         _ => None,
     }
 }
@@ -117,6 +120,14 @@ impl Serialize for Json {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_error_names_the_line_ends_or_the_encoding_of_another_system() {
+        for (message, cause) in [(&b"{}\r{}"[..], "carriage return"), (b"\xff\xfe1\0", "UTF-16")] {
+            let why = Json::read(message).unwrap_err();
+            assert!(why.contains(cause), "{why}");
+        }
+    }
 
     #[test]
     fn an_error_says_where_it_is() {
