@@ -4,13 +4,16 @@ use dchan::{
     JobId, JobState, Namespace, Node, Priority, QueueJob,
     internal::{name_with_addr, node_name},
 };
-use dchan_core::NodeEntry;
+use dchan_core::{
+    NodeEntry,
+    internal::{TextForm, escape},
+};
 use dchan_jobs::internal::{JobCause, JobView, WorkerSearch};
 use serde::Serialize;
 
 use super::{format_seconds, seconds_since};
 use crate::{
-    escape::{Escaped, Excerpt, Quoted},
+    escape::{Escaped, Excerpt},
     table::Table,
 };
 
@@ -111,7 +114,7 @@ impl JobRow {
         };
         let payload = match (&self.matched, &self.text) {
             // Its backslashes stay single, so that the part can be pasted into another search.
-            (Some(part), _) => Quoted(part).to_string().replace(r"\\", r"\"),
+            (Some(part), _) => format!("'{}'", escape(part, TextForm::Line)),
             (None, Some(text)) => Excerpt(text.as_bytes()).to_string(),
             (None, None) => String::new(),
         };
