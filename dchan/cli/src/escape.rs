@@ -25,6 +25,21 @@ impl fmt::Display for Escaped<'_> {
     }
 }
 
+/// Shows a name in a table. It gets quotes if it has white space at either end, which would pass for padding.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Name<'a>(pub(crate) &'a str);
+
+impl fmt::Display for Name<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let escaped = escape(self.0, TextForm::Reversible);
+        if escaped.trim() == escaped {
+            f.write_str(&escaped)
+        } else {
+            write!(f, "'{escaped}'")
+        }
+    }
+}
+
 /// Shows a text with its line breaks, and with its other invisible characters escaped.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Lines<'a>(pub(crate) &'a str);

@@ -20,7 +20,7 @@ use serde::Serialize;
 
 use crate::{
     args::ListArgs,
-    escape::Escaped,
+    escape::{Escaped, Name},
     exit::{Exit, Failure},
     founders::replicas_table,
     node::{has_quorum, shut_down, start_viewer},
@@ -264,7 +264,7 @@ fn queues_table(channels: &[ChannelRow]) -> String {
     let mut rows = vec![head.map(str::to_owned)];
     for queue in channels.iter().filter(|channel| channel.queue) {
         rows.push([
-            Escaped(&queue.name).to_string(),
+            Name(&queue.name).to_string(),
             queue.waiting.to_string(),
             queue.later.unwrap_or(0).to_string(),
             queue.running.unwrap_or(0).to_string(),
@@ -290,7 +290,7 @@ fn table_by_name<'a>(
         let count = addrs.len();
         addrs.sort_unstable();
         addrs.dedup();
-        rows.push([Escaped(name).to_string(), count.to_string(), addrs.join(" ")]);
+        rows.push([Name(name).to_string(), count.to_string(), addrs.join(" ")]);
     }
     table(&rows)
 }

@@ -40,7 +40,7 @@ async fn strangers_hear_what_does_not_fit(cluster: Arc<Cluster>) {
         ),
         (
             Hello { cluster_name: "shop".repeat(1000), ..decent.clone() },
-            Refusal::ClusterName { ours: text("dchan"), theirs: "shop".repeat(16) },
+            Refusal::ClusterName { ours: text("dchan"), theirs: "shop".repeat(16) + "…" },
             Breach::Cluster,
         ),
         (

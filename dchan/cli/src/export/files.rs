@@ -112,7 +112,12 @@ impl Files {
             let mut found = None;
             let damage = self.read(&varied, |id, job| match job {
                 Ok(job) => {
-                    found = Some(NearMiss { id, state: job.state, difference });
+                    found = Some(NearMiss {
+                        id,
+                        state: job.state,
+                        group: job.group.clone(),
+                        difference,
+                    });
                     ControlFlow::Break(())
                 }
                 // What cannot be read is no help.
@@ -123,7 +128,7 @@ impl Files {
                 return Err(damage);
             }
             if let Some(near_miss) = found {
-                log_near_miss(&near_miss);
+                log_near_miss(&near_miss, selection);
                 break;
             }
         }

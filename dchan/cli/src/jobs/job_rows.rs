@@ -13,7 +13,7 @@ use serde::Serialize;
 
 use super::{format_seconds, seconds_since};
 use crate::{
-    escape::{Escaped, Excerpt},
+    escape::{Escaped, Excerpt, Name},
     table::Table,
 };
 
@@ -124,7 +124,7 @@ impl JobRow {
             self.id.to_string(),
             state,
             Escaped(self.priority.as_deref().unwrap_or("normal")).to_string(),
-            Escaped(self.group.as_deref().unwrap_or_default()).to_string(),
+            Name(self.group.as_deref().unwrap_or_default()).to_string(),
             Escaped(self.topic.as_deref().unwrap_or_default()).to_string(),
             self.batch.as_ref().or(self.after_batch.as_ref()).cloned().unwrap_or_default(),
             self.attempts.to_string(),

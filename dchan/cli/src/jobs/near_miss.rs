@@ -1,6 +1,7 @@
 //! Says why a selection has found no job.
 
-use dchan_jobs::internal::{Client, NearMiss, Selection};
+use dchan_core::internal::{is_invisible, shell_quoted};
+use dchan_jobs::internal::{Client, Condition, NearMiss, Selection};
 use tracing::info;
 
 use crate::{log::TARGET, stop::Stop};
@@ -14,12 +15,30 @@ pub(crate) async fn report(client: &Client, selection: &Selection, stop: &Stop) 
     };
 
     match found {
-        Ok(Some(near_miss)) => log(&near_miss),
+        Ok(Some(near_miss)) => log(&near_miss, selection),
         Ok(None) => {}
         Err(why) => info!(target: TARGET, "it is unknown whether a job nearly matches: {why}"),
     }
 }
 
-pub(crate) fn log(near_miss: &NearMiss) {
-    info!(target: TARGET, "no job matches, but {near_miss}");
+pub(crate) fn log(near_miss: &NearMiss, selection: &Selection) {
+    // A group is selected only by its exact name, which may differ from what a table shows.
+    let mut advice = String::new();
+    for condition in &selection.conditions {
+        if let (Condition::Group(wanted), Some(group)) = (condition, &near_miss.group)
+            && wanted != group
+        {
+            advice = format!(": it has --group={}", to_argument(group));
+        }
+    }
+    info!(target: TARGET, "no job matches, but {near_miss}{advice}");
+}
+
+/// Returns a text as it can be typed into a shell. Invisible characters need the quotes `$'…'`, which have escapes.
+fn to_argument(text: &str) -> String {
+    if text.contains(is_invisible) {
+        format!("$'{}'", text.as_bytes().escape_ascii())
+    } else {
+        shell_quoted(text)
+    }
 }

@@ -6,7 +6,7 @@ use serde::Serialize;
 
 use crate::{
     errors::queue_failure,
-    escape::{Escaped, to_json},
+    escape::{Escaped, Name, to_json},
     exit::Failure,
     subscriptions::{self, SubscriptionRow},
     table::table,
@@ -142,7 +142,7 @@ impl QueueRow {
         }
 
         [
-            Escaped(&self.queue).to_string(),
+            Name(&self.queue).to_string(),
             self.jobs.waiting.to_string(),
             self.jobs.delayed.to_string(),
             self.jobs.running.to_string(),

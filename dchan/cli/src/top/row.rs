@@ -10,6 +10,7 @@ use dchan::{
 };
 
 use super::{grid::Column, look::Capabilities, text::escaped};
+use crate::escape::Name;
 
 /// A row, which has a cell for each column of its table.
 #[derive(Clone, Debug)]
@@ -34,7 +35,8 @@ impl Row {
         cells: Vec<Cell>,
         terminal: Capabilities,
     ) -> Self {
-        Self::new(escaped(name, terminal), cells, Target::Entity(format!("{kind}/{name}")))
+        let shown = terminal.spell(&Name(name).to_string());
+        Self::new(shown, cells, Target::Entity(format!("{kind}/{name}")))
     }
 
     /// A row for the node with this address.

@@ -98,3 +98,29 @@ fn a_cut_text_finds_its_job_and_the_columns_line_up() {
     let found = json(&cluster, &format!("jobs q --contains {cut} --json"));
     assert_eq!(each(&found, "group"), json!(["漢字漢字"]));
 }
+
+#[test]
+fn a_group_that_is_pasted_with_its_escapes_gets_the_argument_that_selects_it() {
+    let (cluster, _node) = one();
+    for (group, in_table, argument) in
+        [(r"CORP\ann", r"CORP\\ann", r"'CORP\ann'"), ("acme\r", r"acme\r", r"$'acme\r'")]
+    {
+        ok(&cluster, &format!("push q --group {group}"), "a\n");
+        let pasted = run(&cluster, &format!("jobs q --group {in_table}"), "");
+        assert!(pasted.err.contains(&format!("it has --group={argument}\n")), "{pasted:?}");
+    }
+}
+
+#[test]
+fn a_name_with_a_space_at_its_end_has_quotes() {
+    let (cluster, _node) = one();
+    ok(&cluster, "push mails", "a\n");
+    ok(&cluster, "push mails\u{a0}", "a\n");
+
+    for command in ["jobs", "list", "top --once"] {
+        until(command, || {
+            let out = run(&cluster, command, "").out;
+            out.contains("'mails\u{a0}' ") && out.contains("mails  ")
+        });
+    }
+}

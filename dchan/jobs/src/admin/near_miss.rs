@@ -21,6 +21,8 @@ pub struct NearMiss {
     pub id: JobId,
     /// The state of the job.
     pub state: JobState,
+    /// The group of the job, if it has one.
+    pub group: Option<String>,
     /// How it differs from what was asked for, as the rest of a sentence about it.
     pub difference: &'static str,
 }
@@ -93,7 +95,12 @@ impl NearMiss {
             let mut scan = Scan::new(client, varied).at_most(1);
             while !scan.is_over() {
                 if let Some(view) = scan.list_next().await?.pop() {
-                    return Ok(Some(Self { id: view.job.id, state: view.job.state, difference }));
+                    return Ok(Some(Self {
+                        id: view.job.id,
+                        state: view.job.state,
+                        group: view.job.group,
+                        difference,
+                    }));
                 }
             }
         }

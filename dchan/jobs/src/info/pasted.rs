@@ -22,6 +22,7 @@ pub(crate) fn reason_has(reason: &str, text: &str) -> bool {
         return true;
     }
 
+    let text = without_quotes(text, reason);
     if has_first_and_last_line(reason, text) {
         return true;
     }
@@ -45,6 +46,20 @@ pub(crate) fn reason_has(reason: &str, text: &str) -> bool {
         reason.contains(|char: char| char.is_whitespace() && char != ' ') || reason.contains("  ");
     let has_words = text.trim().contains(char::is_whitespace);
     has_layout && has_words && reason_contains(&on_one_line(text), &on_one_line(reason))
+}
+
+/// Drops the quotes that a problem puts around a reason. Those around a short part of a reason are the reason's own.
+fn without_quotes<'a>(text: &'a str, reason: &str) -> &'a str {
+    let Some(inside) = text.strip_prefix('“').and_then(|rest| rest.strip_suffix('”')) else {
+        return text;
+    };
+
+    let is_whole = !inside.is_empty() && inside == reason.trim();
+    if is_whole || inside.trim().chars().count() >= MIN_CUT_CHARS {
+        inside
+    } else {
+        text
+    }
 }
 
 /// A problem of `dchan top` shows only these two lines of a reason, with an ellipsis between them.
@@ -254,6 +269,14 @@ mod tests {
         assert!(reason_has(reason, "it failed: … ValueError: no codec"));
         assert!(!reason_has(reason, "it failed: … ValueError: no disk"));
         assert!(!reason_has(reason, " … "));
+    }
+
+    #[test]
+    fn a_reason_is_found_with_the_quotes_of_a_problem() {
+        assert!(reason_has("timeout", "“timeout”"));
+        assert!(reason_has("it failed:\nat 7\nValueError", "“it failed: … ValueError”"));
+        assert!(reason_has("cannot open 17: no such file", "“cannot open <*>: no su…”"));
+        assert!(!reason_has("invalid id", "“id”"));
     }
 
     #[test]
