@@ -13,6 +13,7 @@ const MAX: Duration = Duration::from_millis(u64::MAX);
 
 const EXPECTED: &str = "expected a time such as 30s, 500ms, 5m, 1.5h, 1h30m, 2d or 1w, \
                         with units in lower case from the largest down, and a fraction only at the end";
+const TOO_LONG: &str = "expected a shorter time, or one with fewer decimals";
 
 /// Parses a time above 0, as [`delay`] does.
 pub fn duration(text: &str) -> Result<Duration, String> {
@@ -47,7 +48,7 @@ pub fn delay(text: &str) -> Result<Duration, String> {
     span(&format!("{number}s"))?
         .checked_mul(seconds_in_unit)
         .filter(|time| *time <= MAX)
-        .ok_or_else(|| "expected a shorter time".into())
+        .ok_or_else(|| TOO_LONG.into())
 }
 
 /// Parses numbers with units, or a duration of ISO 8601. A day has 24 hours.
@@ -57,7 +58,12 @@ fn span(text: &str) -> Result<Duration, String> {
         return Err("commas and colons are ambiguous: write 1500s, 1.5s or 1h30m".into());
     }
 
-    let span: Span = text.parse().map_err(|_| EXPECTED)?;
+    let Ok(span) = text.parse::<Span>() else {
+        // jiff's error does not tell a number that is too large from wrong syntax. Its hours end at nine digits.
+        let has_long_number =
+            text.split(|char: char| !char.is_ascii_digit()).any(|digits| digits.len() >= 9);
+        return Err(if has_long_number { TOO_LONG } else { EXPECTED }.into());
+    };
     if span.get_years() != 0 || span.get_months() != 0 {
         return Err("years and months differ in length: write days, as in 30d or P30D".into());
     }
@@ -75,8 +81,14 @@ fn is_part_of_number(char: char) -> bool {
 
 /// Parses a date and time in RFC 3339. It must have its offset, as the time zones of machines differ.
 pub fn timestamp(text: &str) -> Result<SystemTime, &'static str> {
-    let expected = "expected a time before the year 9999 in RFC 3339, with Z or an offset as in 2027-01-31T13:00:00+01:00";
-    let time: jiff::Timestamp = text.trim().parse().map_err(|_| expected)?;
+    let time: jiff::Timestamp = text.trim().parse().map_err(|error: jiff::Error| {
+        if error.is_range() {
+            "expected a date and a time of day that exist, before the year 9999"
+        } else {
+            "expected a time before the year 9999 in RFC 3339, with Z or an offset as in 2027-01-31T13:00:00+01:00"
+        }
+    })?;
+
     // A time before 1970 counts as the epoch.
     let millis = u64::try_from(time.as_millisecond()).unwrap_or(0);
     Ok(UNIX_EPOCH + Duration::from_millis(millis))
@@ -176,8 +188,23 @@ mod tests {
             ("1.5h30m", "fraction"),
             ("2 days ago", "expected a time"),
             ("600000000000w", "shorter"),
+            ("9999999999999999999d", "shorter"),
+            ("999999999999h", "shorter"),
         ] {
             let error = delay(wrong).unwrap_err();
+            assert!(error.contains(cause), "{wrong}: {error}");
+        }
+    }
+
+    #[test]
+    fn a_refused_date_names_its_cause() {
+        for (wrong, cause) in [
+            ("2027-02-30T12:00:00Z", "exist"),
+            ("2027-02-03T25:00:00Z", "exist"),
+            ("2027-02-03T12:00:00", "offset"),
+            ("tomorrow", "RFC 3339"),
+        ] {
+            let error = timestamp(wrong).unwrap_err();
             assert!(error.contains(cause), "{wrong}: {error}");
         }
     }

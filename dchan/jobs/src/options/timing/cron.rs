@@ -352,6 +352,10 @@ mod tests {
             ("0 0 * * FRI-MON/2", "list the values"),
             ("0 0 28-L * *", "write 31"),
             ("@every 5m", "--every"),
+            ("0 9, 17 * * *", "without spaces"),
+            ("0 9 * * 1 ,3", "without spaces"),
+            ("0 3 * * * /bin/x", "a command"),
+            ("0 3 * * * root /bin/x", "a command"),
             ("0 0 12 * * ? 2030", "a year"),
         ] {
             let error = Cron::new(expression).unwrap_err().to_string();

@@ -81,12 +81,17 @@ fn field_texts<'a>(words: &'a [&'a str]) -> Result<&'a [&'a str], String> {
         return Err("an interval is none: use `--every` or `dchan::every`".into());
     }
 
+    if words.iter().any(|word| word.starts_with(',') || word.ends_with(',')) {
+        return Err("a comma must stand between two values, without spaces".into());
+    }
+
     match words {
         // A seventh field is the year, and "any year" can be left out.
         [_, _, _, _, _, _, "*"] => Ok(&words[..6]),
         // `?` belongs in a day field. In these places, it shows that the first field is the minute, and the last a year.
         [_, _, _, _, "?", _] | [_, _, "?", _, _, _] | [_, _, _, _, _, _, _] => {
-            Err("it cannot have a year, and a sixth field is the second, in front".into())
+            Err("it cannot have a year or a command, and a sixth field is the second, in front"
+                .into())
         }
         [_, _, _, _, _] | [_, _, _, _, _, _] => Ok(words),
         _ => Err(format!("it has {} fields", words.len())),
@@ -100,7 +105,13 @@ fn describe_fields(texts: &[&str]) -> Option<String> {
         let mut alone = vec!["*"; texts.len()];
         alone[at] = &rewritten;
         if let Err(why) = parse_strictly(&alone.join(" ")) {
-            return Some(field.describe(text, &why));
+            let mut problem = field.describe(text, &why);
+            // The author may have meant the last word as something else, as in a line of a crontab.
+            if texts.len() == FIELDS.len() {
+                problem +=
+                    ". Of six fields, the first is the second, and none is a year or a command";
+            }
+            return Some(problem);
         }
     }
     None
