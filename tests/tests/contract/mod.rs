@@ -12,3 +12,5 @@ mod tcp;
 mod unary;
 #[cfg(unix)]
 mod unix;
+#[cfg(unix)]
+mod unix_paths;

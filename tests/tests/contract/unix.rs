@@ -6,7 +6,7 @@ use tokio::net::{UnixDatagram, UnixListener, UnixStream};
 
 /// Unix sockets in one directory, where the address `orders:7` is the file of that name.
 #[derive(Debug)]
-struct Unix(PathBuf);
+pub(super) struct Unix(pub(super) PathBuf);
 
 #[async_trait::async_trait]
 impl Transport for Unix {
@@ -18,7 +18,6 @@ impl Transport for Unix {
         let failed = |error| TransportError::io("listen at", at, error);
         let turn = fs::File::open(&self.0).map_err(failed)?;
         turn.lock().map_err(failed)?; // Or two listeners could find the same address free.
-
         let port = at.port();
         let ports = if port == 0 { 1024..=65535 } else { port..=port };
         let free = ports.map(|port| at.with_port(port)).find(|addr| is_free(self, addr));
@@ -34,8 +33,9 @@ impl Transport for Unix {
         let error = loop {
             match UnixStream::connect(self.0.join(to.as_str())).await {
                 Ok(socket) => return Ok(connection(socket, to)),
-                Err(_) if is_free(self, to) => break ConnectionRefused.into(),
-                Err(error) if matches!(error.kind(), WouldBlock | ConnectionRefused) => {}
+                Err(error) if error.kind() == NotFound => break ConnectionRefused.into(),
+                Err(error) if error.kind() == WouldBlock => {}
+                Err(error) if error.kind() == ConnectionRefused && !is_free(self, to) => {}
                 Err(error) => break error,
             }
             tokio::time::sleep(Duration::from_millis(10)).await; // The backlog is full.
@@ -47,7 +47,7 @@ impl Transport for Unix {
 /// The file of a socket outlives its listener. A datagram socket is then refused, and else has the wrong type.
 fn is_free(unix: &Unix, addr: &Addr) -> bool {
     let probe = UnixDatagram::unbound().and_then(|probe| probe.connect(unix.0.join(addr.as_str())));
-    probe.is_err_and(|error| matches!(error.kind(), NotFound | ConnectionRefused))
+    probe.is_err_and(|e| e.kind() == ConnectionRefused) || !unix.0.join(addr.as_str()).exists()
 }
 
 fn connection(socket: UnixStream, peer: &Addr) -> Connection {
