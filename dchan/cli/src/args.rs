@@ -59,7 +59,7 @@ pub(crate) use self::{
     schedule::ScheduleArgs,
     selection::GivenId,
     top::TopArgs,
-    variables::variable,
+    variables::{http_token, variable},
     web::{HttpArgs, PlainNodeArgs, ProxyArgs, WebArgs},
 };
 

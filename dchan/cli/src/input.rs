@@ -187,14 +187,17 @@ fn read_lines(
     };
     let mut lines = LineReader::new(from, LineSplitter::new(end, limit), &mut send);
 
-    match format {
+    let ended = match format {
         // Under `--null`, only the NUL bytes separate messages, whatever newlines these contain.
-        _ if end != b'\n' => text::read_bytes(&mut lines, false)?,
-        Format::Bytes => text::read_bytes(&mut lines, true)?,
-        Format::Text => text::read_text(&mut lines)?,
-        Format::Json => JsonReader::new(&mut lines, limit).read_all()?,
-    }
-    lines.flush()
+        _ if end != b'\n' => text::read_bytes(&mut lines, false),
+        Format::Bytes => text::read_bytes(&mut lines, true),
+        Format::Text => text::read_text(&mut lines),
+        Format::Json => JsonReader::new(&mut lines, limit).read_all(),
+    };
+
+    // The messages before an error count.
+    lines.flush()?;
+    ended
 }
 
 /// Reads once, and again if a signal has interrupted that.

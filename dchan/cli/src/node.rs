@@ -27,7 +27,7 @@ use tokio_util::task::AbortOnDropHandle;
 use tracing::{error, info, warn};
 
 use crate::{
-    args::{HttpArgs, NodeArgs, PlainNodeArgs, ProxyArgs, variable},
+    args::{HttpArgs, NodeArgs, PlainNodeArgs, ProxyArgs, http_token},
     exit::{Exit, Failure},
     log::TARGET,
     state_dir,
@@ -174,8 +174,8 @@ async fn start_serving(
     };
 
     builder = builder.http(http);
-    if let Some(token) = variable(HTTP_TOKEN) {
-        builder = builder.http_token(token.to_string_lossy());
+    if let Some(token) = http_token() {
+        builder = builder.http_token(token);
     }
     if proxy.http_behind_proxy {
         builder = builder.http_behind_proxy();

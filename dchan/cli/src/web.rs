@@ -6,9 +6,9 @@ use anyhow::anyhow;
 use rustls::crypto::ring;
 
 use crate::{
-    args::{WebArgs, variable},
+    args::{WebArgs, http_token},
     exit::{Exit, Failure},
-    node::{HTTP_TOKEN, shut_down, start_built, viewer_builder, wait_until_broken},
+    node::{shut_down, start_built, viewer_builder, wait_until_broken},
     output::write_to_stdout,
     stop::Stop,
 };
@@ -23,8 +23,8 @@ pub(crate) async fn run(args: WebArgs, stop: Stop) -> Result<Exit, Failure> {
 
     // Every user of the machine can reach the port, and must not get what only a token or a certificate grants.
     let mut login = String::new();
-    if let Some(token) = variable(HTTP_TOKEN) {
-        builder = builder.http_page_token(&token.to_string_lossy());
+    if let Some(token) = http_token() {
+        builder = builder.http_page_token(&token);
     } else if builder.has_certificates() {
         let token = new_token()?;
         builder = builder.http_page_token(&token);

@@ -14,12 +14,9 @@ use dchan_core::internal::quoted;
 use super::{
     addr::{AddrList, trimmed},
     path::{path, unwrapped},
-    variables::Unwrapped,
+    variables::{Unwrapped, warn_if_wrapped},
 };
-use crate::{
-    exit::{Exit, Failure},
-    stderr,
-};
+use crate::exit::{Exit, Failure};
 
 /// The name of the cluster if none is given.
 pub(crate) const DEFAULT_CLUSTER: &str = "dchan";
@@ -253,7 +250,7 @@ impl NodeArgs {
             Transport::Quic => builder.quic(),
         };
 
-        let tls = self.certificate.read().map_err(tls_failure)?;
+        let tls = self.certificate.read().map_err(|error| tls_failure(error, &self.certificate))?;
         if let Some(tls) = tls {
             builder = builder.tls(tls);
         }
@@ -293,13 +290,23 @@ impl NodeArgs {
 }
 
 /// Chooses the exit code for certificates that cannot be used, by whether a restart may help.
-fn tls_failure(error: TlsError) -> Failure {
+fn tls_failure(error: TlsError, files: &CertificateArgs) -> Failure {
     let exit = match error {
         // Files that are being renewed may not fit each other for a moment.
         TlsError::Unusable { .. } => Exit::Start,
         _ => Exit::Usage,
     };
-    Failure::new(exit, error)
+    if matches!(error, TlsError::Read { .. }) {
+        return Failure::new(exit, error);
+    }
+
+    // The other errors do not know their files.
+    let paths = [&files.identity, &files.ca, &files.cert, &files.key].into_iter().flatten();
+    let paths: Vec<_> = paths.map(|path| quoted(path.display())).collect();
+    Failure::new(
+        exit,
+        anyhow::Error::new(error).context(format!("cannot use {}", paths.join(", "))),
+    )
 }
 
 /// Parses the name of a cluster.
@@ -313,16 +320,7 @@ pub(crate) fn cluster_name(text: &str) -> Result<String, &'static str> {
 
     // Stray whitespace or quotes only cause a warning. Running nodes may have this very name, and would refuse a node that
     // has corrected it.
-    let meant = unwrapped(text);
-    if meant != text {
-        stderr::print(&format!(
-            "warning: the cluster {} is another one than {}: its name has a carriage return (as from Windows \
-             line ends), a space or quotes around it\n",
-            quoted(text),
-            quoted(meant)
-        ));
-    }
-
+    warn_if_wrapped("cluster", text);
     Ok(text.into())
 }
 

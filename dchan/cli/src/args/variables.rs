@@ -3,14 +3,15 @@
 use std::ffi::{OsStr, OsString};
 
 use clap::{
-    Arg, Command, CommandFactory, Error, FromArgMatches,
+    Arg, ArgMatches, Command, CommandFactory, Error, FromArgMatches,
     builder::{PossibleValue, TypedValueParser},
     error::{ContextKind, ContextValue, ErrorKind},
 };
-use dchan::core::internal::secrets;
+use dchan::Namespace;
+use dchan_core::internal::{quoted, secrets};
 
 use super::{Args, combinations, path::unwrapped, removed};
-use crate::node::HTTP_TOKEN;
+use crate::{node::HTTP_TOKEN, stderr};
 
 impl Args {
     /// Parses the arguments, and the variables for options that are not given. If they are wrong, prints the error and
@@ -37,6 +38,7 @@ impl Args {
 
         args.warnings = combinations::check(&args.command, command, &matches)
             .map_err(|reason| Error::raw(ErrorKind::ArgumentConflict, reason + "\n"))?;
+        warn_of_wrapped_names(&matches);
         args.command.limit_joining();
         Ok(args)
     }
@@ -46,6 +48,49 @@ impl Args {
 /// out.
 pub(crate) fn variable(name: impl AsRef<OsStr>) -> Option<OsString> {
     std::env::var_os(name).filter(|value| !unwrapped(&value.to_string_lossy()).is_empty())
+}
+
+/// Returns the token of the HTTP API. Quotes around it are a part of it, because its clients may send them too.
+pub(crate) fn http_token() -> Option<String> {
+    let token = variable(HTTP_TOKEN)?.to_string_lossy().into_owned();
+    if unwrapped(&token) != token.trim() {
+        stderr::print(&format!(
+            "warning: {HTTP_TOKEN} has quotes around it, which count as a part of the token: remove them, or send them too\n"
+        ));
+    }
+
+    Some(token)
+}
+
+/// Warns of the names of channels, queues and groups that have [what a script can leave around them](warn_if_wrapped).
+fn warn_of_wrapped_names(matches: &ArgMatches) {
+    let Some((_, matches)) = matches.subcommand() else {
+        return;
+    };
+
+    for id in matches.ids() {
+        if let Ok(Some(names)) = matches.try_get_many::<Namespace>(id.as_str()) {
+            for name in names {
+                warn_if_wrapped("name", name.as_str());
+            }
+        }
+    }
+    if let Ok(Some(group)) = matches.try_get_one::<String>("group") {
+        warn_if_wrapped("group", group);
+    }
+}
+
+/// Warns of whitespace or quotes around the name of a `kind` of thing. They stay, because that very name may be in use.
+pub(super) fn warn_if_wrapped(kind: &str, name: &str) {
+    let meant = unwrapped(name);
+    if meant != name {
+        stderr::print(&format!(
+            "warning: the {kind} {} is another one than {}: it has a carriage return (as from Windows line ends), a space or \
+             quotes around it\n",
+            quoted(name),
+            quoted(meant)
+        ));
+    }
 }
 
 /// Makes an option ignore its variable if that is blank. Otherwise keeps the help from showing the variable's value, which

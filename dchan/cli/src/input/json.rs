@@ -50,11 +50,11 @@ impl<'a, 'b> JsonReader<'a, 'b> {
         let number = self.number;
         match self.read_long_value(line)? {
             End::Complete => self.read_stream()?,
-            End::TooLong => report_stop(number),
-            End::Invalid => {
-                let next = self.skip_rest_of(line)?;
+            End::Invalid if is_cut_line(line, &self.unread) => {
+                let next = self.next_filled_line()?;
                 self.read_lines(next)?;
             }
+            End::Invalid | End::TooLong => report_stop(number),
         }
         Ok(())
     }
@@ -255,6 +255,18 @@ fn first_value<'de>(
 /// Whether a line is the beginning of a value, without an error so far.
 fn is_incomplete(line: &[u8]) -> bool {
     matches!(first_value(Deserializer::from_slice(line)), Some(Err(error)) if error.is_eof())
+}
+
+/// Whether an incomplete line is one of JSON Lines that was cut off, and not the first of a value of several lines. `after`
+/// has the lines that the parser has read after it.
+fn is_cut_line(line: &[u8], after: &[u8]) -> bool {
+    if !opens_value(line) {
+        return true;
+    }
+
+    let next = after.split(|byte| *byte == b'\n').find(|line| !is_blank(line));
+    let is_value_next = next.is_none_or(|next| serde_json::from_slice::<IgnoredAny>(next).is_ok());
+    is_value_next && line.trim_ascii_end().ends_with(b",")
 }
 
 /// Whether a line looks like the first of a pretty-printed value.

@@ -92,19 +92,30 @@ fn a_stream_ends_at_its_first_error() {
 }
 
 #[test]
+fn a_broken_first_value_of_several_lines_ends_the_input() {
+    for broken in [
+        "{\n\"cc\": [\n\"bob\",\n\"eve\"\n],\n}",
+        "{\"to\": 1,\n\"cc\": [\n\"eve\"\n],\n}",
+        "[\n{\"a\":1},\n{\"a\":2}",
+        "[\n2",
+    ] {
+        assert_eq!(values(&format!("{broken}\n9\n")), ["1 !"], "{broken}");
+    }
+}
+
+#[test]
 fn lines_go_on_after_an_error_also_in_the_first_one() {
-    for broken in ["{\"a\": 1", "{\"a\":", "[", "{", "\"open", "tru", "no JSON", "1 2"] {
+    for broken in ["{\"a\": 1", "{\"a\":", "{\"a\": 1,", "\"open", "tru", "no JSON", "1 2"] {
         let input = format!("{broken}\n{{\"b\":2}}\n\n{broken}\n3\n");
         assert_eq!(values(&input), ["1 !", r#"2 {"b":2}"#, "4 !", "5 3"], "{broken}");
     }
-    assert_eq!(values("[\n2"), ["1 !", "2 2"]);
     assert_eq!(values("  1\n \t\n  2\r\n\r\n"), ["1 1", "3 2"]);
 }
 
 #[test]
 fn a_pretty_printed_value_among_lines_is_not_taken_apart() {
     assert_eq!(values("{}\n[\n  1,\n  2\n]\n3\n"), ["1 {}", "2 [1,2]", "6 3"]);
-    assert_eq!(values("{\n  \"a\": [\n    1\n  ],\n}\n[\n  2\n]\n"), ["1 !", "6 [2]"]);
+    assert_eq!(values("0\n{\n  \"a\": [\n    1\n  ],\n}\n[\n  2\n]\n"), ["1 0", "2 !", "7 [2]"]);
     assert_eq!(values("{\n  \"a\": [\n    1\n"), ["1 !"]);
 
     // Python's `pprint` begins a value in its first line, and some tools do not indent.
@@ -116,14 +127,14 @@ fn a_pretty_printed_value_among_lines_is_not_taken_apart() {
 
 #[test]
 fn each_of_many_unclosed_lines_is_one_invalid_value() {
-    let input = "[\n".repeat(100_000);
+    let input = format!("0\n{}", "[\n".repeat(100_000));
     let mut count = 0;
     let ended = read_lines(input.as_bytes(), Format::Json, b'\n', 1 << 20, |chunk| {
         count += chunk.len();
         true
     });
     ended.unwrap();
-    assert_eq!(count, 100_000);
+    assert_eq!(count, 1 + 100_000);
 }
 
 #[test]
@@ -213,9 +224,18 @@ fn a_wide_encoding_without_its_mark_is_refused_by_name() {
         assert!(read_file(&*input, Format::Json, 99).unwrap_err().to_string().contains("iconv"));
     }
 
-    // Other NUL bytes do not end the input.
-    assert_eq!(messages("a\0b\n", Format::Text), ["1 a\0b"]);
+    // Other NUL bytes do not end JSON Lines.
     assert_eq!(values("[1]\n\0\0\n2\n"), ["1 [1]", "2 !", "3 2"]);
+}
+
+#[test]
+fn text_ends_at_a_line_in_another_encoding() {
+    for (line, cause) in [(&b"caf\xe9\r"[..], "line 2 is not UTF-8"), (b"a\0b", "line 2 has NUL")] {
+        let input = [b"one\n", line, b"\nthree\n"].concat();
+        let (found, ended) = shown(&*input, Format::Text, b'\n', 1000);
+        assert_eq!(found, ["1 one"]);
+        assert!(ended.unwrap_err().to_string().starts_with(cause));
+    }
 }
 
 #[test]

@@ -33,7 +33,7 @@ pub(super) fn read_bytes(lines: &mut LineReader<'_>, mut warns: bool) -> io::Res
     Ok(())
 }
 
-/// Sends each line that is not blank, without a byte order mark and carriage returns.
+/// Sends each line that is not blank, without a byte order mark and carriage returns. Fails at a line in another encoding.
 pub(super) fn read_text(lines: &mut LineReader<'_>) -> io::Result<()> {
     let mut number = 0;
     while let Some((_, line)) = lines.next()? {
@@ -46,6 +46,7 @@ pub(super) fn read_text(lines: &mut LineReader<'_>) -> io::Result<()> {
         // A carriage return alone ends a line, too, as in exports of spreadsheets on macOS.
         for part in strip(&line).split(|byte| *byte == b'\r') {
             number += 1;
+            check_encoding(number, part)?;
             if !part.trim_ascii().is_empty() {
                 lines.send((number, Line::Whole(line.slice_ref(part))));
             }
@@ -53,6 +54,18 @@ pub(super) fn read_text(lines: &mut LineReader<'_>) -> io::Result<()> {
     }
 
     Ok(())
+}
+
+/// Fails unless a line is text in UTF-8.
+fn check_encoding(number: u64, line: &[u8]) -> io::Result<()> {
+    let cause = if line.contains(&0) {
+        "has NUL bytes, like UTF-16 without a byte order mark: convert it first, as with `iconv -f UTF-16LE -t UTF-8`"
+    } else if str::from_utf8(line).is_err() {
+        "is not UTF-8: if it is Windows-1252 or Latin-1, convert it first with `iconv -f WINDOWS-1252 -t UTF-8`"
+    } else {
+        return Ok(());
+    };
+    Err(io::Error::new(io::ErrorKind::InvalidData, format!("line {number} {cause}")))
 }
 
 /// Removes a byte order mark and the carriage returns at the end. Any line can have a mark if files were concatenated.

@@ -133,6 +133,33 @@ fn jobs_are_the_bytes_of_lines_of_null_terminated_parts_or_of_files() {
 }
 
 #[test]
+fn what_a_script_leaves_around_a_name_or_a_token_causes_a_warning() {
+    let cluster = Cluster::start_with_data();
+    let said = run(&cluster, &["push", "mails\r", "--group", "acme "], "a\n", 0);
+    assert!(said.contains(r#"is another one than "mails""#), "{said}");
+    assert!(said.contains(r#"the group "acme " is another one"#), "{said}");
+    assert_eq!(waiting(&cluster, "mails\r"), ["a"]);
+
+    let mut node = cluster.program();
+    node.args(["node", "--cluster", "test", "--listen", "127.0.0.1:0", "--http", "127.0.0.1:0"]);
+    node.args(["--peers", &cluster.founder])
+        .env("DCHAN_HTTP_TOKEN", "'0123456789abcdef'");
+    let said = cluster.spawn(&mut node).ready().stderr();
+    assert!(said.contains("has quotes around it") && !said.contains("0123456789abcdef"), "{said}");
+}
+
+#[test]
+fn an_error_in_an_identity_names_its_file() {
+    let cluster = Cluster::of::<1>();
+    let file = cluster.path("wide.pem");
+    fs::write(&file, utf_16("-----BEGIN CERTIFICATE-----\n")).unwrap();
+
+    let output = cluster.program().args(["jobs", "--identity"]).arg(file).output().unwrap();
+    let said = String::from_utf8(output.stderr).unwrap();
+    assert!(said.contains("wide.pem") && said.contains("UTF-16"), "{said}");
+}
+
+#[test]
 fn an_endless_input_is_refused_when_it_passes_the_limit() {
     let cluster = Cluster::start_with_data();
     for (args, code) in [
