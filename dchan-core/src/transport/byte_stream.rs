@@ -295,6 +295,21 @@ mod tests {
         assert_eq!(read_to_end(&encoded(&lens).await).await, (lens.len(), Ok(())));
     }
 
+    /// `read_to_end` checks the size of the buffer. No frame in front of the damage may be lost.
+    #[tokio::test]
+    async fn a_damaged_byte_costs_no_earlier_frame_and_no_memory() {
+        let bytes = encoded(&[5; 8]).await;
+        for at in 0..bytes.len() {
+            for byte in 0..=u8::MAX {
+                let mut damaged = bytes.clone();
+                damaged[at] = byte;
+
+                let (frames, _) = read_to_end(&damaged).await;
+                assert!(frames >= at / (HEADER_BYTES + 5), "{byte} at {at}");
+            }
+        }
+    }
+
     /// Returns the bytes of frames whose payloads have these lengths.
     async fn encoded(lens: &[usize]) -> Vec<u8> {
         let mut unwritten = Unwritten::default();
