@@ -13,19 +13,22 @@ mod shared;
 use std::process::{Command, Stdio};
 
 use anyhow::Context;
+use dchan_core::Items;
 use shared::{BATCH, Msg, Nodes, SIZES, batch, check, pair, receive, runtime, send};
 
 /// Runs so many messages through a piece: their size in bytes comes first.
 type Piece = fn(usize, u64);
 
 /// What is counted, and with how many messages.
-const PIECES: [(&str, Piece, u64); 7] = [
+const PIECES: [(&str, Piece, u64); 9] = [
     ("lane send", lane_send, MANY),
     ("lane send and receive", lane_both, MANY),
     ("path in one process", |size, count| path(1, size, count), MANY),
     ("path over memory", |size, count| path(2, size, count), MANY),
     ("round trip over gRPC", round_trip, MANY),
     ("call over gRPC", call, MANY),
+    ("stream of one item over gRPC", |size, count| streams(size, count, 1), MANY),
+    ("item of a long stream over gRPC", |size, count| streams(size, 1, count), 10 * MANY),
     // The cost of opening its channels varies, which would be a large part of the count for `MANY` messages.
     ("in turn over gRPC", in_turn, 10 * MANY),
 ];
@@ -171,6 +174,36 @@ fn call(size: usize, count: u64) {
         let message = Msg::new(size);
         for _ in 0..count {
             client.call(message.clone()).await.expect("an answer");
+        }
+
+        drop(client);
+        server.close().await;
+        nodes.stop().await;
+    });
+}
+
+/// So many streams of so many items from node to node, one at a time, in one thread: the count is that of both sides.
+fn streams(size: usize, count: u64, length: u64) {
+    runtime().block_on(async {
+        let nodes = Nodes::start_over_grpc(2).await;
+        let repeat = move |message: Msg, items: Items<Msg>| async move {
+            for _ in 0..length {
+                items.send(message.clone()).await?;
+            }
+            anyhow::Ok(())
+        };
+        let server = nodes.last().serve_stream("repeat", repeat).await.expect("a server");
+        let client = nodes.first().stream_client::<Msg, Msg>("repeat").await.expect("a client");
+        client.wait_for_servers(1).await.expect("it is on the list");
+
+        let message = Msg::new(size);
+        for _ in 0..count {
+            let mut items = client.call(message.clone()).await.expect("a stream");
+            let mut received = 0;
+            while items.recv().await.expect("an item or the end").is_some() {
+                received += 1;
+            }
+            assert_eq!(received, length);
         }
 
         drop(client);

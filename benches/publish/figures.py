@@ -41,6 +41,7 @@ TAIL_LIMIT_MS = 50
 
 CHANNEL_PEERS = ["tonic-item", "tonic-batch", "zmq", "nats"]
 SIZES = {16: "16 bytes", 1024: "1 KiB", 65536: "64 KiB"}
+STREAM_PEERS = ["tonic-task", "tonic-iterator"]
 # How many nodes take turns.
 SENDER_COUNTS = [1, 10, 50]
 # The systems for publish and subscribe, and the hops that a message takes in each.
@@ -70,6 +71,8 @@ NAMES = {
     "tonic-item": "tonic",
     "tonic-batch": "tonic in batches",
     "tonic-unary": "tonic",
+    "tonic-task": "tonic, from a task",
+    "tonic-iterator": "tonic, from an iterator",
     "tarpc": "tarpc",
     "zmq": "ZeroMQ",
     "nats": "NATS",

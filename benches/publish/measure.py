@@ -10,6 +10,7 @@ from figures import (
     FAILOVER_SYSTEMS,
     QUEUE_SYSTEMS,
     SENDER_COUNTS,
+    STREAM_PEERS,
     SUBJECT_HOPS,
     SYNCING,
     TAIL_LIMIT_MS,
@@ -128,10 +129,25 @@ def calls(effort):
     return channel_figures(effort, "calls", "grpc,tonic-unary,tarpc,nats")
 
 
+def streams(effort: Effort) -> dict[str, dict[str, dict[str, list[float]]]]:
+    """Returns the figures of each run, by its name."""
+    systems = ",".join(["grpc", *STREAM_PEERS])
+    delayed = channel_figures(effort, "streams", systems, "--cases", "1,100000", wrapper=WITH_SLOW_NETWORK)
+    for system, micros in delayed["p50_us 16 1"].items():
+        if min(micros) < 2 * HOP_DELAY_US:
+            sys.exit(f"{system} takes {min(micros):.0f} µs for a stream, so a hop is not delayed")
+
+    return {
+        "loopback": only(channel_figures(effort, "streams", systems), "p50_us", "messages_per_s"),
+        "delayed": only(delayed, "p50_us", "messages_per_s"),
+        "beside": only(channel_figures(effort, "beside-streams", systems), "p99_us", "sender_peak", "receiver_peak"),
+    }
+
+
 def mounted(effort: Effort) -> dict[str, dict[str, list[float]]]:
     contenders = "grpc-mounted,grpc-tls"
     rates = channel_figures(effort, "throughput", contenders, "--sizes", "16,1024,65536")
-    return {name: values for name, values in rates.items() if name.startswith("messages_per_s")}
+    return only(rates, "messages_per_s")
 
 
 def senders(effort):
@@ -209,6 +225,10 @@ def channel_figures(effort, workloads, contenders, *options, wrapper=(), **varia
     return figures
 
 
+def only(figures: dict[str, dict[str, list[float]]], *beginnings: str) -> dict[str, dict[str, list[float]]]:
+    return {name: values for name, values in figures.items() if name.startswith(beginnings)}
+
+
 def rounded(values):
     return [float(f"{value:.4g}") for value in values]
 
@@ -227,6 +247,7 @@ PARTS = {
     "throughput": Part(throughput, ("NATS", "ZeroMQ", "tonic", "quinn"), features=CHANNEL_FEATURES),
     "round-trips": Part(round_trips, ("NATS", "ZeroMQ", "tonic", "quinn"), features=CHANNEL_FEATURES),
     "calls": Part(calls, ("NATS", "tonic", "tarpc"), features=CHANNEL_FEATURES),
+    "streams": Part(streams, ("tonic",), features=("nats",)),
     "mounted": Part(mounted, ("tonic",), features=("nats",)),
     # The first half second of the turns is not counted.
     "senders": Part(senders, ("NATS",), Effort(secs=1.5), features=("nats",)),

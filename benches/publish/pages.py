@@ -20,6 +20,7 @@ TABLES = {
     "throughput": {"throughput": tables.throughput},
     "round-trips": {"round-trips": tables.round_trips},
     "calls": {"calls": tables.calls},
+    "streams": {"streams": tables.streams},
     "mounted": {"mounted": tables.mounted},
     "senders": {"senders": tables.senders},
     "subjects": {"subjects": tables.subjects},

@@ -13,6 +13,7 @@ from figures import (
     QUEUE_SYSTEMS,
     SENDER_COUNTS,
     SIZES,
+    STREAM_PEERS,
     SUBJECT_HOPS,
     TAIL_LIMIT_MS,
     USUAL_RATE,
@@ -27,6 +28,7 @@ from figures import (
 FAULTS = ["killed", "frozen", "stopped"]
 LOSS_TITLE = "A power cut can lose"
 ENCRYPTED = ["grpc-tls", "quinn"]
+IDLE_STREAMS = 10_000
 IDLE_COSTS = {
     "kib_per_link": "A link between two nodes, with its first channel",
     "kib_per_namespace": "Each further channel",
@@ -193,6 +195,45 @@ def round_trips(figures):
 def calls(figures):
     rows = {"One at a time, p50, µs": figures["p50_us 16 1"], "64 at once, calls/s": figures["messages_per_s 16 64"]}
     return beside_others("Calls", rows, "grpc", ["tonic-unary", "tarpc", "nats"])
+
+
+def streams(runs: dict[str, dict[str, dict[str, list[float]]]]) -> str:
+    blocks = {
+        "On loopback": whole_streams(runs["loopback"], [1, 10]),
+        "With 1 ms more for a round trip": whole_streams(runs["delayed"], [1]),
+    }
+    compared_tables = [beside_others(heading, rows, "grpc", STREAM_PEERS) for heading, rows in blocks.items()]
+    return "\n\n".join([*compared_tables, beside_streams(runs["beside"])])
+
+
+def whole_streams(figures: dict[str, dict[str, list[float]]], lengths: list[int]) -> dict[str, dict[str, list[float]]]:
+    rows = {}
+    for size in [16, 65536]:
+        for length in lengths:
+            items = "One item" if length == 1 else f"{length} items"
+            rows[f"{items} of {SIZES[size]}, p50, µs"] = figures[f"p50_us {size} {length}"]
+        rows[f"A long stream of {SIZES[size]}, items/s"] = figures[f"messages_per_s {size} 100000"]
+    return rows
+
+
+def beside_streams(figures: dict[str, dict[str, list[float]]]) -> str:
+    def kib_more(case: str, system: str) -> list[float]:
+        return [1024 * (peak - alone) for peak, alone in zip(peaks(case, system), peaks("alone", system), strict=True)]
+
+    def peaks(case: str, system: str) -> list[float]:
+        ends = [figures[f"{end}_peak_mib 16 {case}"][system] for end in ["sender", "receiver"]]
+        return [caller + server for caller, server in zip(*ends, strict=True)]
+
+    systems = ["grpc", *STREAM_PEERS]
+    idle = f"{IDLE_STREAMS} idle"
+    cases = {"alone": "alone", "one unread": "beside one that is not read", idle: f"beside {IDLE_STREAMS:,} idle ones"}
+    rows = [[f"p99 {title}, µs", *(spread(figures[f"p99_us 16 {case}"][system]) for system in systems)] for case, title in cases.items()]
+    for case in ["alone", "one unread"]:
+        rows.append([f"Peak memory {cases[case]}, MiB", *(spread(peaks(case, system)) for system in systems)])
+
+    per_stream = [[kib / IDLE_STREAMS for kib in kib_more(idle, system)] for system in systems]
+    rows.append(["Memory for each idle stream, KiB", *map(spread, per_stream)])
+    return table(["Streams of 10 items of 16 bytes", *(NAMES[system] for system in systems)], rows)
 
 
 def mounted(figures: dict[str, dict[str, list[float]]]) -> str:

@@ -10,7 +10,7 @@ use tokio::sync::oneshot;
 use crate::{
     Calls, Contender, Contenders, Point, Ready, Workload,
     args::Role,
-    contender::{self, Known},
+    contender::{self, Streams},
     node,
     report::{self, Report},
     trial, workload,
@@ -50,7 +50,7 @@ async fn receive(
     ready: Ready,
 ) -> anyhow::Result<Report> {
     let known = contenders.get(&point.contender)?;
-    if let Some(calls) = calls_for(point, known) {
+    if let Some(calls) = known.calls_for(point.workload) {
         calls.answer(ready, Box::pin(end_of_stdin())).await?;
         return Ok(Report::default());
     }
@@ -67,7 +67,7 @@ async fn send(
     number: u64,
 ) -> anyhow::Result<Report> {
     let known = contenders.get(&point.contender)?;
-    if let Some(calls) = calls_for(point, known) {
+    if let Some(calls) = known.calls_for(point.workload) {
         return calls.ask(point, to.first().context("there is no server")?).await;
     }
     match point.workload {
@@ -79,11 +79,6 @@ async fn send(
         }
         _ => known.player().send(point, to, number).await,
     }
-}
-
-/// The calls of a contender, if those are what is measured.
-fn calls_for(point: &Point, known: &Known) -> Option<Arc<dyn CallPlayer>> {
-    known.calls().filter(|_| point.workload.makes_calls())
 }
 
 /// Waits until the driver has nothing more to say.
@@ -149,7 +144,7 @@ pub(crate) trait Player: Send + Sync {
     async fn try_shapes(self: Arc<Self>) -> anyhow::Result<()>;
 }
 
-/// [`Calls`] whose caller may be of any type.
+/// [`Calls`] or [`Streams`] whose caller may be of any type.
 #[async_trait]
 pub(crate) trait CallPlayer: Send + Sync {
     /// Answers until `done`.
@@ -177,24 +172,44 @@ impl<C: Calls> CallPlayer for C {
     }
 }
 
-/// The part of what has calls, and carries no messages.
-pub(crate) struct OnlyCalls;
+/// Plays the streams of a contender, which may have calls as well.
+pub(crate) struct StreamPlayer<S>(pub(crate) Arc<S>);
 
 #[async_trait]
-impl Player for OnlyCalls {
+impl<S: Streams> CallPlayer for StreamPlayer<S> {
+    async fn answer(&self, ready: Ready, done: BoxFuture<'static, ()>) -> anyhow::Result<()> {
+        self.0.serve_streams(ready, done).await
+    }
+
+    async fn ask(&self, point: &Point, to: &str) -> anyhow::Result<Report> {
+        workload::streams::ask(point, self.0.stream_caller(to).await?).await
+    }
+}
+
+/// The part of what carries no messages.
+pub(crate) enum Only {
+    Calls,
+    Streams,
+}
+
+#[async_trait]
+impl Player for Only {
     fn lacks(&self, point: &Point) -> Option<String> {
-        if !point.workload.makes_calls() {
-            return Some("it has only calls".to_owned());
+        match self {
+            Self::Calls if !point.workload.makes_calls() => Some("it has only calls".to_owned()),
+            Self::Streams if !point.workload.reads_streams() => {
+                Some("it has only streams".to_owned())
+            }
+            _ => (point.setup().senders > 1).then(|| "it has one caller".to_owned()),
         }
-        (point.setup().senders > 1).then(|| "it has one caller".to_owned())
     }
 
     async fn receive(&self, _: &Point, _: &[String], _: Ready) -> anyhow::Result<Report> {
-        anyhow::bail!("it has only calls")
+        anyhow::bail!("it carries no messages")
     }
 
     async fn send(&self, _: &Point, _: &[String], _: u64) -> anyhow::Result<Report> {
-        anyhow::bail!("it has only calls")
+        anyhow::bail!("it carries no messages")
     }
 
     async fn try_shapes(self: Arc<Self>) -> anyhow::Result<()> {

@@ -16,8 +16,12 @@ fn run(args: &[&str]) -> Output {
 
 /// The rows of a good run, each with these figures of so many repetitions.
 fn rows(workloads: &str, contenders: &str, reps: usize, figures: &[&str]) -> Vec<Value> {
-    let args = ["--workloads", workloads, "--contenders", contenders, "--reps", &reps.to_string()];
-    let out = run(&[&["--json"][..], &args].concat());
+    selected_rows(&["--workloads", workloads, "--contenders", contenders], reps, figures)
+}
+
+/// The same for any options that select what is run.
+fn selected_rows(selection: &[&str], reps: usize, figures: &[&str]) -> Vec<Value> {
+    let out = run(&[&["--json", "--reps", &reps.to_string()][..], selection].concat());
     assert!(out.status.success(), "{}", String::from_utf8_lossy(&out.stderr));
     let all: Value = serde_json::from_slice(&out.stdout).unwrap();
     assert_eq!(all["repetitions"], reps);
@@ -76,6 +80,32 @@ fn a_busy_sender_beside_idle_ones() {
     let rows = rows("beside-idle", "tcp", 1, &FLOW);
     let cases: Vec<_> = rows.iter().map(|row| row["case"].as_str().unwrap()).collect();
     assert_eq!(cases, ["0", "50", "0", "50"]);
+}
+
+#[test]
+fn streams_are_compared_with_those_of_the_first_contender() {
+    // The long streams would take many seconds without optimisation.
+    let selection = ["--workloads=streams", "--cases=1,10", "--contenders=grpc,tonic-task,bare"];
+    let rows = selected_rows(&selection, 1, &["messages_per_s", "p50_us"]);
+    // Two sizes and two cases for each contender that has streams.
+    assert_eq!(rows.len(), 8);
+
+    for row in &rows {
+        let ratio = &row["figures"]["p50_us"]["of_the_first"]["median"];
+        assert_eq!(*ratio == 1.0, row["contender"] == "grpc", "{row}");
+    }
+}
+
+#[test]
+fn short_streams_beside_one_that_is_not_read() {
+    let selection = [
+        "--workloads=beside-streams",
+        "--cases=alone,one unread",
+        "--contenders=tcp,tonic-iterator",
+    ];
+    let rows = selected_rows(&selection, 1, &["p99_us", "sender_peak_mib", "receiver_peak_mib"]);
+    let cases: Vec<_> = rows.iter().map(|row| row["case"].as_str().unwrap()).collect();
+    assert_eq!(cases, ["alone", "one unread", "alone", "one unread"]);
 }
 
 #[test]

@@ -10,6 +10,7 @@ mod mounted;
 mod queue;
 mod quic;
 mod registry;
+mod streams;
 
 use crate::Msg;
 
@@ -19,6 +20,7 @@ pub(crate) use channel::{End, Over};
 pub use in_turn::InTurn;
 pub use registry::Contenders;
 pub(crate) use registry::Known;
+pub(crate) use streams::{StreamCaller, StreamItem, StreamReader, StreamRequest, Streams};
 
 /// Something that carries messages from one process to another.
 ///
@@ -113,8 +115,13 @@ impl Setup {
     /// How many messages wait in a queue of those that have one: 1,024, or fewer where these would be more
     /// than 16 MiB.
     pub fn queue(&self) -> usize {
-        ((16 << 20) / self.size.max(1)).clamp(16, 1024)
+        queue_for(self.size)
     }
+}
+
+/// [`Setup::queue`] for messages of that size.
+fn queue_for(size: usize) -> usize {
+    ((16 << 20) / size.max(1)).clamp(16, 1024)
 }
 
 /// Tells where a receiver can be reached.

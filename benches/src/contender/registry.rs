@@ -6,9 +6,9 @@ use dchan::{Pick, grpc::GrpcTransport, quic::QuicTransport};
 use dchan_conformance::{tcp::TcpTransport, unary::UnaryTransport};
 
 use super::{
-    Bare, Calls, Contender,
+    Bare, Calls, Contender, Streams,
     channel::{Local, Over},
-    grpc::{Batch, Item, Streamed, Unary},
+    grpc::{Batch, Item, ServerStreaming, Streamed, Unary},
     mounted::Mounted,
     queue::Mpsc,
     quic::Quinn,
@@ -16,7 +16,7 @@ use super::{
 use crate::{
     Point, Workload,
     identity::grpc_with_tls,
-    play::{CallPlayer, OnlyCalls, Player, both, try_calls},
+    play::{CallPlayer, Only, Player, StreamPlayer, both, try_calls},
 };
 
 /// All that can be measured, by name.
@@ -35,6 +35,7 @@ pub(crate) struct Known {
     player: Arc<dyn Player>,
     channel: Option<Arc<Over>>,
     calls: Option<Arc<dyn CallPlayer>>,
+    streams: Option<Arc<dyn CallPlayer>>,
 }
 
 impl Known {
@@ -42,7 +43,29 @@ impl Known {
     fn of(contender: Arc<impl Contender>) -> Self {
         let (name, help) = (contender.name(), contender.help());
         let in_one_process = contender.in_one_process();
-        Self { name, help, in_one_process, player: contender, channel: None, calls: None }
+        Self {
+            name,
+            help,
+            in_one_process,
+            player: contender,
+            channel: None,
+            calls: None,
+            streams: None,
+        }
+    }
+
+    /// Without messages. Its calls or streams are still to be filled in.
+    fn only(name: &'static str, help: &'static str, only: Only) -> Self {
+        let player = Arc::new(only);
+        Self {
+            name,
+            help,
+            in_one_process: false,
+            player,
+            channel: None,
+            calls: None,
+            streams: None,
+        }
     }
 
     /// It, if it is a dchan channel between processes: for what only those have.
@@ -53,9 +76,12 @@ impl Known {
         })
     }
 
-    /// What makes its calls, if it has any.
-    pub(crate) fn calls(&self) -> Option<Arc<dyn CallPlayer>> {
-        self.calls.clone()
+    /// What makes the calls or asks for the streams of that workload, if the workload and the contender have any.
+    pub(crate) fn calls_for(&self, workload: Workload) -> Option<Arc<dyn CallPlayer>> {
+        if workload.reads_streams() {
+            return self.streams.clone();
+        }
+        self.calls.clone().filter(|_| workload.makes_calls())
     }
 
     pub(crate) fn player(&self) -> Arc<dyn Player> {
@@ -147,6 +173,16 @@ impl Contenders {
             "The same, messages packed into messages of gRPC of about 64 KiB",
         ));
         all.add_with_calls(Unary);
+        all.add_streams(
+            "tonic-task",
+            "Bare tonic, server streaming from a task that sends into a channel",
+            ServerStreaming::FromTask,
+        );
+        all.add_streams(
+            "tonic-iterator",
+            "The same from an iterator, without a task or a channel",
+            ServerStreaming::FromIterator,
+        );
         all.add(Quinn);
         all
     }
@@ -176,18 +212,22 @@ impl Contenders {
     ///
     /// There is a contender of that name already.
     pub fn add_calls(&mut self, name: &'static str, help: &'static str, calls: impl Calls) {
-        let (player, calls) = (Arc::new(OnlyCalls), Some(Arc::new(calls) as Arc<dyn CallPlayer>));
-        self.push(Known { name, help, in_one_process: false, player, channel: None, calls });
+        self.push(Known { calls: Some(Arc::new(calls)), ..Known::only(name, help, Only::Calls) });
+    }
+
+    fn add_streams(&mut self, name: &'static str, help: &'static str, streams: impl Streams) {
+        let streams = Arc::new(StreamPlayer(Arc::new(streams)));
+        self.push(Known { streams: Some(streams), ..Known::only(name, help, Only::Streams) });
     }
 
     fn add_channel(&mut self, channel: Over) {
         let channel = Arc::new(channel);
-        let calls: Option<Arc<dyn CallPlayer>> = if channel.in_one_process() {
-            None
-        } else {
-            Some(channel.clone())
-        };
-        self.push(Known { channel: Some(channel.clone()), calls, ..Known::of(channel) });
+        let mut known = Known { channel: Some(channel.clone()), ..Known::of(channel.clone()) };
+        if !channel.in_one_process() {
+            known.calls = Some(channel.clone());
+            known.streams = Some(Arc::new(StreamPlayer(channel)));
+        }
+        self.push(known);
     }
 
     fn push(&mut self, contender: Known) {
@@ -216,17 +256,18 @@ impl Contenders {
             let counted = if workload == Workload::Ping { sent } else { received };
             anyhow::ensure!(counted.count > 0 && counted.secs > 0.0, "{point:?}: {counted:?}");
         }
-        if let Some(calls) = known.calls() {
-            for case in Workload::Calls.cases() {
-                let (workload, contender) = (Workload::Calls, name.to_owned());
-                let point =
-                    Point { workload, case: (*case).into(), contender, size: 100, secs: 0.02 };
-                if known.player().lacks(&point).is_some() {
-                    continue;
-                }
-                let asked = try_calls(calls.clone(), &point).await?;
-                anyhow::ensure!(asked.count > 0 && asked.secs > 0.0, "{point:?}: {asked:?}");
+        let calls = Workload::Calls.cases().iter().map(|case| (Workload::Calls, *case));
+        for (workload, case) in calls.chain([(Workload::Streams, "10")]) {
+            let Some(player) = known.calls_for(workload) else {
+                continue;
+            };
+            let contender = name.to_owned();
+            let point = Point { workload, case: case.to_owned(), contender, size: 100, secs: 0.02 };
+            if known.player().lacks(&point).is_some() {
+                continue;
             }
+            let asked = try_calls(player, &point).await?;
+            anyhow::ensure!(asked.count > 0 && asked.secs > 0.0, "{point:?}: {asked:?}");
         }
         known.player().try_shapes().await
     }

@@ -60,6 +60,8 @@ fn measure(known: &Known, point: &Point) -> anyhow::Result<Run> {
         Workload::Throughput
         | Workload::Ping
         | Workload::Calls
+        | Workload::Streams
+        | Workload::BesideStreams
         | Workload::LightSenders
         | Workload::LightCallers
         | Workload::BesideIdle

@@ -53,10 +53,10 @@ fn figures(point: &Point, sent: &Report, received: &Report) -> Run {
         .with(Figure::ReceiverPeak, received.peak);
     if point.workload.counts_round_trips() {
         let [p50, p99, p999] = counted.percentiles;
-        let run = if point.workload == Workload::Calls {
-            run.with(Figure::Rate, rate)
-        } else {
+        let run = if point.workload == Workload::Ping {
             run
+        } else {
+            run.with(Figure::Rate, rate)
         };
         return run.with(Figure::P50, p50).with(Figure::P99, p99).with(Figure::P999, p999);
     }

@@ -121,10 +121,14 @@ impl Plan {
 
 /// What keeps a contender from a run, if anything does.
 fn lacks(known: &Known, point: &Point) -> Option<String> {
-    if point.workload == Workload::Calls && point.case != ONE_CALL && known.calls().is_none() {
+    let has_calls = known.calls_for(point.workload).is_some();
+    if point.workload.reads_streams() && !has_calls {
+        return Some("it has no streams".to_owned());
+    }
+    if point.workload == Workload::Calls && point.case != ONE_CALL && !has_calls {
         return Some("it has no calls, and sends one message at a time instead".to_owned());
     }
-    if point.workload == Workload::LightCallers && known.calls().is_none() {
+    if point.workload == Workload::LightCallers && !has_calls {
         return Some("it has no calls".to_owned());
     }
     let Setup { senders, receivers, .. } = point.setup();

@@ -9,6 +9,7 @@ mod order;
 mod ping;
 pub(crate) mod shape;
 mod source;
+pub(crate) mod streams;
 mod throughput;
 pub(crate) mod tracked;
 pub(crate) mod turns;
@@ -35,6 +36,11 @@ pub(crate) enum Workload {
     /// Calls that are answered with what they ask, one at a time and from 64 tasks. Contenders without calls send a
     /// message there and one back, one at a time.
     Calls,
+    /// Calls that are answered with 1, 10 and 100,000 items, one at a time. The rate is that of items, and the times are
+    /// those of whole streams. A stream ends early at 256 MiB.
+    Streams,
+    /// Streams of 10 items: alone, beside an endless one that is not read, and beside 10,000 that wait for an item.
+    BesideStreams,
     /// One sender, four receivers: as many as go. `uneven` is the largest deviation from a quarter.
     FanOut,
     /// One sender, four receivers that each get every message: as many deliveries as go.
@@ -79,6 +85,8 @@ impl Workload {
     pub(crate) fn cases(self) -> &'static [&'static str] {
         match self {
             Self::Calls => &[ONE_CALL, "64"],
+            Self::Streams => &["1", "10", "100000"],
+            Self::BesideStreams => &[streams::ALONE, streams::ONE_UNREAD, streams::MANY_IDLE],
             Self::Stopped | Self::BroadcastStopped => &["all run", shape::ONE_STOPPED],
             Self::LightSenders | Self::LightCallers => &["1", "10", "50"],
             Self::BesideIdle => &["0", "50"],
@@ -90,7 +98,8 @@ impl Workload {
 
     /// Whether its cases are those of one contender, which are compared with each other.
     pub(crate) fn compares_cases(self) -> bool {
-        self != Self::Calls && !self.takes_turns() && self.cases().len() > 1
+        let compares_contenders = matches!(self, Self::Calls | Self::Streams) || self.takes_turns();
+        !compares_contenders && self.cases().len() > 1
     }
 
     /// Whether its senders take turns on a fixed schedule.
@@ -103,16 +112,26 @@ impl Workload {
         matches!(self, Self::Calls | Self::LightCallers)
     }
 
+    /// Whether calls are made that are answered with streams.
+    pub(crate) fn reads_streams(self) -> bool {
+        matches!(self, Self::Streams | Self::BesideStreams)
+    }
+
     /// Whether the sender counts round trips.
     pub(crate) fn counts_round_trips(self) -> bool {
-        matches!(self, Self::Ping | Self::Calls)
+        matches!(self, Self::Ping | Self::Calls) || self.reads_streams()
     }
 
     /// The sizes of messages, in bytes, unless the command line says others.
     pub(crate) fn sizes(self) -> &'static [usize] {
         match self {
             Self::Throughput => &[16, 1 << 10, 64 << 10, 1 << 20],
-            Self::Ping | Self::Calls | Self::LightSenders | Self::LightCallers => &[16],
+            Self::Ping
+            | Self::Calls
+            | Self::BesideStreams
+            | Self::LightSenders
+            | Self::LightCallers => &[16],
+            Self::Streams => &[16, 64 << 10],
             Self::BesideIdle => &[16, 1 << 10],
             Self::FanOut
             | Self::Broadcast
@@ -136,6 +155,8 @@ impl Workload {
             Self::Throughput
             | Self::Ping
             | Self::Calls
+            | Self::Streams
+            | Self::BesideStreams
             | Self::FanOut
             | Self::Broadcast
             | Self::FanIn

@@ -5,6 +5,7 @@ mod incoming;
 mod local;
 mod over;
 mod service;
+mod stream_service;
 
 use dchan::{Node, Sender};
 

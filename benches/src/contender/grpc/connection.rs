@@ -52,7 +52,9 @@ where
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
         .max_frame_size(MAX_FRAME_SIZE)
-        .max_send_buf_size(SEND_BUFFER);
+        .max_send_buf_size(SEND_BUFFER)
+        // As tonic's own server has it. hyper would admit only 200.
+        .max_concurrent_streams(None);
     let http = builder.serve_connection(TokioIo::new(socket), service);
     Ok(tokio::spawn(async move {
         // A peer that is done just goes.

@@ -2,12 +2,14 @@
 
 mod connection;
 mod payload;
+mod server_streaming;
 mod stream;
 mod unary;
 
 use http::uri::PathAndQuery;
 
 pub(super) use payload::{Batch, Item};
+pub(super) use server_streaming::ServerStreaming;
 pub(super) use stream::Streamed;
 pub(super) use unary::Unary;
 
