@@ -19,7 +19,7 @@ pub use crate::{
 };
 // The interface between a node and the durable queues, which store jobs until they are done.
 pub use crate::{
-    channel::describe_panic,
+    channel::{describe_panic, losing_senders},
     lane::{Attempt, JobOutcome},
     node::{
         BegunJob, EncodedJob, FencedOutcome, FinalCalls, JobState, LentJob, Loan, QueueHost,

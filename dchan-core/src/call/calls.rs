@@ -375,7 +375,7 @@ impl Calls {
     fn on_sender_lost(&self, from: NodeId, counter: u64) {
         let shared = &self.peers.shared;
         if let Some(inbox) = shared.inbox(&ReceiverId { boot: shared.me.boot, counter }) {
-            inbox.with(|core| core.on_passed_sender_lost(from));
+            inbox.with(|core| core.on_one_sender_lost(from));
         }
     }
 

@@ -16,7 +16,7 @@ use serde::Serialize;
 use tokio::{task::coop::unconstrained, time::Instant};
 
 use super::{Calls, envelope::Status, running::CallKey};
-use crate::{Boot, metrics::CallTimes};
+use crate::{Boot, channel::losing_senders, metrics::CallTimes};
 
 /// A handler that runs for longer than this before its first await is CPU-bound, and should not delay other calls.
 const MAX_INLINE_TIME: Duration = Duration::from_micros(20);
@@ -99,7 +99,7 @@ impl Handling {
         let mut spawn_policy = self.spawn_policy.as_deref();
 
         // Each poll runs the handler only once, so that what follows its first suspension runs in a task of its own.
-        poll_fn(|cx| {
+        let handled = poll_fn(|cx| {
             let polled = handler.poll_unpin(cx);
             let took = self.began.elapsed();
             if let Some(spawn_policy) = spawn_policy.take() {
@@ -112,7 +112,12 @@ impl Handling {
                 Poll::Pending => Poll::Pending,
             }
         })
-        .await
+        .await;
+
+        if matches!(handled, Some((Status::Panicked, _))) {
+            losing_senders(|| drop(handler));
+        }
+        handled
     }
 
     /// Waits until the caller cancels the call or is lost, or the deadline passes. Most handlers end before this is

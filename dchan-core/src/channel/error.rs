@@ -249,11 +249,13 @@ pub enum RecvError {
     },
     /// A process that sent messages to this receiver is gone without having closed its senders.
     ///
-    /// This error is reported only on request: see
-    /// [`OpenReceiver::report_lost_senders`](crate::OpenReceiver::report_lost_senders).
-    #[error("node {from} is gone: messages that it had not delivered are lost")]
+    /// A named channel reports this only on request: see
+    /// [`OpenReceiver::report_lost_senders`](crate::OpenReceiver::report_lost_senders). A
+    /// [private channel](crate::Node::channel) always does, and also for a sender that is lost to a panic or to the
+    /// shutdown of its node.
+    #[error("a sender on node {from} is lost, so messages may be missing")]
     SenderLost {
-        /// The node of the lost process.
+        /// The node of the lost sender.
         from: NodeId,
     },
     /// No message arrived before the timeout expired: see [`Receiver::item_within`](crate::Receiver::item_within).

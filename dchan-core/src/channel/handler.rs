@@ -12,7 +12,7 @@ use tokio::{
 };
 use tracing::Instrument;
 
-use super::{FailureKind, Job, RecvError, Worker};
+use super::{FailureKind, Job, RecvError, Worker, losing_senders};
 use crate::{base::environment, spans::handling_job};
 
 /// Why a handler has not returned `Ok`.
@@ -120,6 +120,10 @@ async fn run_attempt<T, Fut, E>(
     returned.as_mut().await;
     match (returned.take_output(), result) {
         (Some(Ok(job)), Ok(())) => drop(job.done()),
+        (Some(Ok(job)), Err(Unfinished::Failed(FailureKind::Panic, reason))) => {
+            // The message of a job from this process has outlived the unwinding, and ends here after its last attempt.
+            losing_senders(|| job.fail_as(FailureKind::Panic, &reason));
+        }
         (Some(Ok(job)), Err(Unfinished::Failed(kind, reason))) => job.fail_as(kind, &reason),
         (Some(Ok(job)), Err(Unfinished::NodeStopped)) => Job::abort_for_shutdown(job),
         // The handler has settled the job itself.

@@ -36,5 +36,5 @@ pub use receipt::Receipt;
 pub use receiver::{Delivery, Receiver};
 pub(crate) use receiver::{Filter, Filtered, RawReceiver, Settings};
 pub(crate) use sender::KeyOf;
-pub use sender::Sender;
+pub use sender::{Sender, losing_senders};
 pub use worker::Worker;

@@ -13,13 +13,15 @@
 
 mod broadcast;
 mod failures;
+mod loss;
 
 use std::{fmt, marker::PhantomData, pin::pin, sync::Arc, time::Duration};
 
 use serde::Serialize;
 use tokio::{task::yield_now, time::timeout};
 
-use self::failures::FailureCursor;
+pub use self::loss::losing_senders;
+use self::{failures::FailureCursor, loss::Share};
 use super::{
     FlushError, HostNode, OwnedPermit, Permit, PermitError, Receipt, SendError, SendTimeoutError,
     TrySendError, permit::CreditReservation,
@@ -55,7 +57,7 @@ use crate::{
 pub struct Sender<T> {
     /// The same router as in `guard`, stored here to save an indirection.
     router: Arc<Router>,
-    guard: Arc<SenderGuard>,
+    guard: Share,
     flags: Flags,
     /// Returns the key of a message. Messages with equal keys go to the same receiver, in order.
     key_of: Option<KeyOf<T>>,
@@ -125,7 +127,7 @@ impl<T> Sender<T> {
 
         Self {
             router,
-            guard,
+            guard: Share(guard),
             flags,
             key_of: None,
             keeps_last: false,
@@ -167,7 +169,7 @@ impl<T> Sender<T> {
 
     /// Returns a guard that counts as a sender of the channel until it is dropped.
     pub(super) fn keep_open(&self) -> Arc<dyn Send + Sync> {
-        self.guard.clone()
+        self.guard.0.clone()
     }
 
     /// Returns the name of the channel.

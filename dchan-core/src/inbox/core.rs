@@ -265,7 +265,7 @@ impl Core {
         };
 
         lane.give_up(sender, !self.worker.answers_calls());
-        if !lane.has_ended() {
+        if !lane.has_ended() && !lane.sender_fates.is_final {
             self.senders.on_lost(lane.node());
         }
         self.end_lane(account);

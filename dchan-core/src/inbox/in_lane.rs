@@ -12,7 +12,7 @@ use crate::{
     LaneId, NodeId,
     id::ConnectionNumber,
     lane::{AccountId, Arrival, ArrivalBody, Inbound},
-    wire::{Closed, NackReason, Report, TypeSchema},
+    wire::{Closed, NackReason, Report, SenderFates, TypeSchema},
 };
 
 /// A lane's sender, how far the lane is in its life, and what it has delivered.
@@ -29,6 +29,8 @@ pub(super) struct InLane {
     expects_closed: bool,
     /// What the lane's end means for its broadcasts.
     stream_end: StreamEnd,
+    /// What the sending node has told of its senders, if the channel is private.
+    pub(super) sender_fates: SenderFates,
 }
 
 /// Whether the sending node of a lane that was [lost](super::Core::sender_lost) may still ask how the lane ended.
@@ -54,6 +56,7 @@ impl InLane {
             types: AnnouncedTypes::default(),
             ended: false,
             stream_end: StreamEnd::default(),
+            sender_fates: SenderFates::default(),
         }
     }
 

@@ -41,7 +41,7 @@ use super::{
 use crate::{
     Boot, LaneId, Namespace, ReceiverId,
     id::{ConnectionNumber, JobOrigin},
-    wire::{RECORD_HEADER, ReceiverKind},
+    wire::{RECORD_HEADER, ReceiverKind, SenderFates},
 };
 
 /// The state of the lane on the current connection.
@@ -107,6 +107,8 @@ pub(crate) struct Outbound {
     kind: Option<ReceiverKind>,
     /// The origin of job ids. The worker derives the same ids from it.
     job_origin: Option<JobOrigin>,
+    /// It stays the default unless the channel is private.
+    sender_fates: SenderFates,
 }
 
 /// The signals that the lane has sent to its receiver on the current connection, and those that are still due.
@@ -133,6 +135,8 @@ struct PendingSignals {
     blocked_at: Option<u64>,
     /// The receiver must be told of `blocked_at`.
     blocked_notice_due: bool,
+    /// The receiver must be told of the `sender_fates`, once no message is left to send.
+    fates_due: bool,
     /// The message at the front has no credit, or is a broadcast whose bytes are still on their way to the receiving
     /// node through relays (see `Carrier`).
     blocked: bool,
@@ -169,6 +173,7 @@ impl Outbound {
             types: SentTypes::default(),
             kind: None,
             job_origin: None,
+            sender_fates: SenderFates::default(),
             ledger: Ledger::default(),
         }
     }

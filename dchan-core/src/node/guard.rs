@@ -20,7 +20,10 @@ use std::{
 };
 
 use futures::future::BoxFuture;
-use tokio::{runtime::Handle, time::sleep};
+use tokio::{
+    runtime::Handle,
+    time::{sleep, timeout},
+};
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
@@ -31,8 +34,7 @@ use crate::{
     call::Transfer,
     channel::{HostNode, OpenError, PassedSender},
     inbox::{Inbox, Round, State},
-    lane::DEFAULT_CAPACITY,
-    lane::{Outcome, Passed},
+    lane::{Outcome, Passed, Volume},
     router::Router,
 };
 
@@ -211,7 +213,10 @@ impl HostNode for NodeGuard {
         receiver: (ReceiverId, NodeId),
         sender: Arc<dyn Send + Sync>,
     ) -> (u64, Arc<dyn Passed>) {
-        let id = self.inner.calls.keep_sender(sender);
+        // A receiver in this process stops with the node, so a shutdown need not wait for its senders.
+        let is_receiver_elsewhere = receiver.0.boot != self.inner.shared.me.boot;
+        let passing = is_receiver_elsewhere.then(|| self.inner.passing_senders.token());
+        let id = self.inner.calls.keep_sender(Arc::new((sender, passing)));
         let in_transit = SenderInTransit {
             inner: self.inner.clone(),
             id,
@@ -242,14 +247,19 @@ impl HostNode for NodeGuard {
             router.hold();
             let inner = inner.clone();
             let router = router.clone();
+            let passing = inner.passing_senders.token();
             self.inner.shared.spawn_until_stopped(async move {
-                tokio::select! {
+                let has_arrived = tokio::select! {
                     biased;
-                    () = router.wait_for_receivers(1) => {}
-                    () = router.wait_until_closed() => {}
+                    () = router.wait_for_receivers(1) => true,
+                    // Unless the receiver has closed, it still waits for this sender. The origin must report the loss.
+                    () = router.wait_until_closed() => !router.has_lanes() && !router.has_given_up(),
+                };
+                if has_arrived {
+                    inner.calls.report_arrival(keeper).await;
                 }
-                inner.calls.report_arrival(keeper).await;
                 inner.release_router(&router);
+                drop(passing);
             });
         }
         Some(router)
@@ -259,18 +269,22 @@ impl HostNode for NodeGuard {
 impl NodeGuard {
     /// Opens a private channel. Its receiver is not in the membership view, and other nodes obtain senders only through
     /// messages (rule `private-channel`). If the node no longer accepts messages, the channel is created closed.
-    pub(super) fn open_private(&self) -> (Arc<Router>, Arc<Inbox>) {
+    pub(super) fn open_private(&self, capacity: Volume) -> (Arc<Router>, Arc<Inbox>) {
         let name = Namespace::private();
-        match self.try_open_private(&name) {
+        match self.try_open_private(&name, capacity) {
             Ok(channel) => channel,
-            Err(_stopped) => self.closed_private(name),
+            Err(_stopped) => self.closed_private(name, capacity),
         }
     }
 
     /// Opens a private channel. Fails if the node no longer accepts messages.
-    fn try_open_private(&self, name: &Namespace) -> Result<(Arc<Router>, Arc<Inbox>), OpenError> {
+    fn try_open_private(
+        &self,
+        name: &Namespace,
+        capacity: Volume,
+    ) -> Result<(Arc<Router>, Arc<Inbox>), OpenError> {
         let inner = &self.inner;
-        let inbox = inner.add_inbox(name.clone(), DEFAULT_CAPACITY, true)?;
+        let inbox = inner.add_inbox(name.clone(), capacity, true)?;
         let router = inner.acquire_router(name.clone())?;
 
         // The channel ends when its last sender in any process is dropped.
@@ -281,9 +295,9 @@ impl NodeGuard {
 
     /// Creates a private channel whose two ends are closed. The node does not know it, so its receiver id and its size
     /// limit are placeholders.
-    fn closed_private(&self, name: Namespace) -> (Arc<Router>, Arc<Inbox>) {
+    fn closed_private(&self, name: Namespace, capacity: Volume) -> (Arc<Router>, Arc<Inbox>) {
         let id = ReceiverId { boot: self.inner.shared.me.boot, counter: 0 };
-        let inbox = Inbox::new(id, name.clone(), DEFAULT_CAPACITY, 1, true, Arc::default());
+        let inbox = Inbox::new(id, name.clone(), capacity, 1, true, Arc::default());
         inbox.hand_back_all();
 
         (self.inner.closed_router(name), inbox)
@@ -291,6 +305,13 @@ impl NodeGuard {
 }
 
 impl Inner {
+    /// Waits up to `times.silence` for the senders that are on their way from or to this node. Each holds its channel
+    /// until it has arrived, and so would count as lost to the shutdown even if the application has dropped it.
+    pub(super) async fn finish_passing_senders(&self) {
+        self.passing_senders.close();
+        let _late = timeout(self.shared.config.times.silence, self.passing_senders.wait()).await;
+    }
+
     /// Connects a router to the receiver of a private channel or of a node service on `node`, unless it is already
     /// connected. When the lane to the receiver ends, the receiver is considered gone and the router is closed.
     pub(super) fn connect(&self, router: &Arc<Router>, receiver: ReceiverId, node: NodeId) {

@@ -54,7 +54,7 @@ use futures::future::BoxFuture;
 use imbl::OrdMap;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
-use tokio_util::sync::CancellationToken;
+use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tracing::{Instrument, info};
 
 use crate::{
@@ -205,6 +205,8 @@ pub(crate) struct Inner {
     workers_stopping: CancellationToken,
     /// Ends the handlers of jobs. It is cancelled when a shutdown no longer waits for them, or with `closing`.
     jobs_given_up: CancellationToken,
+    /// Has a token for each sender of a private channel that is on its way from or to this node.
+    passing_senders: TaskTracker,
     /// Whether a shutdown has begun. Workers finish their jobs first, and only then is `closing` cancelled.
     is_stopping: AtomicBool,
     /// Cancelled when the node stops opening channels and accepting messages.
@@ -420,6 +422,7 @@ impl Inner {
             are_workers_stopped: AtomicBool::new(false),
             workers_stopping: closing.child_token(),
             jobs_given_up: closing.child_token(),
+            passing_senders: TaskTracker::new(),
             is_stopping: AtomicBool::new(false),
             closing,
         })

@@ -16,6 +16,8 @@ pub use self::{receiver::OpenReceiver, sender::OpenSender};
 use super::{Inner, Node};
 use crate::{
     channel::{OpenError, RawReceiver, Receiver, Sender, Settings},
+    lane::{DEFAULT_CAPACITY, Volume},
+    log::clamp_setting,
     timers::in_runtime,
 };
 
@@ -64,9 +66,21 @@ impl Node {
     /// # Ok(()) }
     /// ```
     ///
-    /// [`recv`](Receiver::recv) returns `None` after the last sender in any process has been dropped. If a process that
-    /// holds a sender is lost, `recv` first returns [`RecvError::SenderLost`](crate::RecvError::SenderLost). When the
-    /// receiver is dropped, sends fail and [`closed`](Sender::closed) completes.
+    /// [`recv`](Receiver::recv) returns `None` after the last sender in any process has been dropped. When the receiver
+    /// is dropped, sends fail and [`closed`](Sender::closed) completes.
+    ///
+    /// If a sender is lost, `recv` returns [`RecvError::SenderLost`](crate::RecvError::SenderLost) after its messages,
+    /// and then goes on with the other senders. Losses on one node that `recv` has not reported yet are one error. A
+    /// sender is lost in these cases:
+    ///
+    /// - Its process is lost, or the message that carries it does not arrive.
+    /// - A panic drops it, even if it has clones.
+    /// - It is still open when its node's [shutdown](Self::shutdown) stops waiting for jobs and handlers.
+    ///
+    /// Any other drop is a clean end: that of a task which is aborted or returns an error, or of a handler whose call is
+    /// cancelled or times out. If the receiver must tell these from success, end with an explicit last message.
+    ///
+    /// The receiver buffers up to 65,536 messages and 4 MiB. See [`channel_with_capacity`](Self::channel_with_capacity).
     ///
     /// Use [`item_within`](Receiver::item_within) to set a timeout for each message, and
     /// [`skip_unreadable`](Receiver::skip_unreadable) to skip messages of an incompatible type.
@@ -74,7 +88,20 @@ impl Node {
     where
         T: Serialize + DeserializeOwned + Send + 'static,
     {
-        let (router, inbox) = self.guard.open_private();
+        self.channel_with_capacity(DEFAULT_CAPACITY.messages as usize)
+    }
+
+    /// Creates a private [`channel`](Self::channel) whose senders wait once this many `messages` are buffered or in
+    /// flight.
+    ///
+    /// The value is clamped to the range 1 to 100,000, and has the meaning of [`OpenReceiver::capacity`]. The limit of
+    /// 4 MiB applies too.
+    pub fn channel_with_capacity<T>(&self, messages: usize) -> (Sender<T>, Receiver<T>)
+    where
+        T: Serialize + DeserializeOwned + Send + 'static,
+    {
+        let messages = clamp_setting("capacity", messages, 1..=usize::MAX) as u64;
+        let (router, inbox) = self.guard.open_private(Volume { messages, ..DEFAULT_CAPACITY });
 
         let settings = Settings { settle_on_next: false };
         let raw =

@@ -94,6 +94,12 @@ impl Inner {
 
     /// Decrements the router's count of senders. At zero, the router is removed once all messages are settled.
     pub(super) fn release_router(self: &Arc<Self>, router: &Arc<Router>) {
+        // The shutdown has cancelled this sender's handler, or is about to close the sender. It stays counted, so that
+        // the shutdown reports it as lost (rule `private-channel`).
+        if router.namespace.is_private() && self.jobs_given_up.is_cancelled() {
+            return;
+        }
+
         let must_retire = router.release();
         if must_retire && !self.is_closing() {
             self.termination.announce_finished(router);

@@ -94,6 +94,9 @@ impl Node {
     /// them up is no error, because their calls have returned. The node logs a warning with their number, and
     /// [counts](crate::Metrics::quorum_requests_given_up) them.
     ///
+    /// A sender of a [private channel](Self::channel) that is still open when the wait for jobs and handlers ends is
+    /// lost, and its receiver gets an error. The node does not wait for tasks that the application has spawned.
+    ///
     /// If one of this node's handlers calls this method, the node waits only for the other handlers. The calling
     /// handler is cancelled with the node before this method returns, and sends no reply. A handler that must reply
     /// should spawn a task for the shutdown.
@@ -173,6 +176,7 @@ impl Node {
 
         // 1. Workers and servers finish what they have begun. The final calls need channels, which are still open.
         let _late = timeout_at(deadlines.finish_work, join(inner.finish_work(), other_work)).await;
+        let _late = timeout_at(deadlines.finish_work, inner.finish_passing_senders()).await;
         inner.give_up_jobs();
         let final_calls = join_all(final_calls.into_iter().map(|calls| calls.run(time)));
         let _late = timeout_at(deadlines.settle, final_calls).await;
@@ -299,6 +303,12 @@ impl Inner {
     /// the messages were returned.
     fn close_channels(&self) -> Ledger {
         self.close();
+        for router in self.all_routers() {
+            if router.namespace.is_private() {
+                router.on_senders_closed();
+            }
+        }
+
         let before = self.total_ledger();
         for inbox in self.inboxes() {
             inbox.hand_back_all();

@@ -305,6 +305,7 @@ impl IncomingLanes {
                 core.on_unlisted(self.id);
             }
             Notice::BlockedByPermits { limit } => core.on_blocked_by_permits(account, limit),
+            Notice::Senders(fates) => core.on_sender_fates(account, fates),
             // Handled above.
             Notice::View(_) => {}
         });

@@ -200,6 +200,29 @@ impl Router {
         self.state.lock().holders.remove()
     }
 
+    /// Tells the receiver of a private channel that a sender is lost. The caller still holds the router, so the lane
+    /// cannot end before that.
+    #[cold]
+    pub(crate) fn on_sender_lost(&self) {
+        for route in self.routes.load().iter() {
+            match route {
+                Route::Remote(lane) => lane.update(|out| out.lane.on_sender_lost()),
+                Route::Local(lane) => lane.on_sender_lost(self.node()),
+            }
+        }
+    }
+
+    /// Tells the receiver of a private channel that the node has closed its senders, and whether one was still open. A
+    /// receiver in this process stops with the node instead.
+    pub(crate) fn on_senders_closed(&self) {
+        let is_sender_lost = self.is_held();
+        for route in self.routes.load().iter() {
+            if let Route::Remote(lane) = route {
+                lane.update(|out| out.lane.on_senders_closed(is_sender_lost));
+            }
+        }
+    }
+
     /// Returns `true` once after the release of the last sender.
     pub(crate) fn take_unannounced(&self) -> bool {
         self.state.lock().holders.take_unannounced()

@@ -637,6 +637,11 @@ impl LocalLane {
         })
     }
 
+    /// Tells the receiver that a sender of this `node` is lost. Its messages are in the inbox already.
+    pub(super) fn on_sender_lost(&self, node: NodeId) {
+        self.inbox.with(|core| core.on_one_sender_lost(node));
+    }
+
     /// Tells the receiver that the lane ends because the view has lost it. Defers the notifications of the inbox.
     pub(super) fn mark_unlisted(&self) {
         self.inbox.with_deferred_effects(|core| core.expect_new_lane(self.id));

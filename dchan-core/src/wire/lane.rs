@@ -76,6 +76,20 @@ pub(crate) enum Notice {
     /// A message waits for credit, and permits hold all that is left of this limit in messages
     /// (rule `credit-overdraft`).
     BlockedByPermits { limit: u64 },
+    /// What has become of the node's senders of a private channel. It follows all messages that they have sent so far
+    /// (rule `private-channel`).
+    Senders(SenderFates),
+}
+
+/// What has become of one node's senders of a private channel. It counts from the start of the lane, so each connection
+/// can repeat it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(Hash))]
+pub(crate) struct SenderFates {
+    /// How often a sender was lost.
+    pub(crate) losses: u32,
+    /// The node stops, so no message and no loss follows. The receiver lacks nothing if the lane is given up now.
+    pub(crate) is_final: bool,
 }
 
 /// A place in a stream of broadcasts: just in front of one of them.
@@ -381,6 +395,7 @@ mod tests {
             Notice::Missed { stream: 5, next: NextBroadcast { number: 300, retained_before: 2 } },
             Notice::Unlisted,
             Notice::BlockedByPermits { limit: 4 },
+            Notice::Senders(SenderFates { losses: 2, is_final: true }),
         ] {
             let encoded = LaneFrame::Notice(notice).encode_plain().unwrap();
             assert!(

@@ -17,7 +17,8 @@ use crate::Breach;
 pub(crate) use control::{Closed, Control, Credit, Hello, ReceiverKind, Refusal, Resumed, shown};
 pub(crate) use heartbeat::Heartbeat;
 pub(crate) use lane::{
-    Attach, Chunk, DataHeader, HEADER, LaneFrame, NextBroadcast, Notice, TypeSchema, Want,
+    Attach, Chunk, DataHeader, HEADER, LaneFrame, NextBroadcast, Notice, SenderFates, TypeSchema,
+    Want,
 };
 pub(crate) use record::{
     Flags, RECORD_HEADER, Record, RecordCursor, Records, check_headers, put_record_header,

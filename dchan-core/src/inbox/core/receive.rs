@@ -8,7 +8,7 @@ use crate::{
         senders::AllFinished,
     },
     lane::{AccountId, ErasedQueue, Volume},
-    wire::NextBroadcast,
+    wire::{NextBroadcast, SenderFates},
 };
 
 /// The next item for the receiver.
@@ -265,11 +265,30 @@ impl Core {
         self.senders.reports_lost() || self.is_worker()
     }
 
-    /// Tells a receiver that reports lost senders that a [`Sender`](crate::Sender) of its channel is presumed lost:
-    /// `node` has passed it on in a message, and its arrival was not reported (rule `passed-sender`).
-    pub(crate) fn on_passed_sender_lost(&mut self, node: NodeId) {
+    /// Tells a receiver that reports lost senders that a [`Sender`](crate::Sender) of its channel is lost, although
+    /// its `node` is not (rules `private-channel` and `passed-sender`).
+    pub(crate) fn on_one_sender_lost(&mut self, node: NodeId) {
         if self.state == State::Open && self.senders.on_lost(node) {
             self.wakeup.wake();
+        }
+    }
+
+    /// Handles what a node tells of its senders of a private channel. Each of its connections repeats that.
+    pub(crate) fn on_sender_fates(&mut self, account: AccountId, fates: SenderFates) {
+        let Some(lane) = self.lanes.get_mut(account) else {
+            return;
+        };
+
+        // The last frames of an old connection may be handled after those of the next one.
+        let known = &mut lane.sender_fates;
+        let has_new_loss = fates.losses > known.losses;
+        known.losses = known.losses.max(fates.losses);
+        known.is_final |= fates.is_final;
+
+        // A lane that this node has given up was reported then.
+        if has_new_loss && !lane.has_ended() {
+            let node = lane.node();
+            self.on_one_sender_lost(node);
         }
     }
 
@@ -277,7 +296,7 @@ impl Core {
     /// closes when its senders have finished must not take that for their end, so the node is reported as lost.
     pub(crate) fn on_unlisted(&mut self, node: NodeId) {
         if self.senders.closes_when_done() {
-            self.on_passed_sender_lost(node);
+            self.on_one_sender_lost(node);
         }
     }
 

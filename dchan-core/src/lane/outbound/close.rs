@@ -16,6 +16,24 @@ use crate::{
 };
 
 impl Outbound {
+    /// Tells the receiver of a private channel that a sender is lost, after the messages that were accepted so far.
+    pub(crate) fn on_sender_lost(&mut self) {
+        if !self.sender_fates.is_final {
+            self.sender_fates.losses = self.sender_fates.losses.saturating_add(1);
+            self.signals.fates_due = true;
+        }
+    }
+
+    /// Tells the receiver of a private channel that nothing follows the messages that were accepted so far, because the
+    /// node stops. With `is_sender_lost`, that has cut a sender off.
+    pub(crate) fn on_senders_closed(&mut self, is_sender_lost: bool) {
+        if is_sender_lost {
+            self.on_sender_lost();
+        }
+        self.sender_fates.is_final = true;
+        self.signals.fates_due = true;
+    }
+
     /// Stops the lane. It accepts no more messages, completes a partly sent large message, and ends when all sent
     /// messages are settled.
     ///

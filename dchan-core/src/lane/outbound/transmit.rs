@@ -13,7 +13,7 @@ use crate::{
     Frame, FrameBatch,
     id::ConnectionNumber,
     lane::{Carrier, Volume},
-    wire::{Attach, CHUNK, DataHeader, LaneFrame, Notice, Want},
+    wire::{Attach, CHUNK, DataHeader, LaneFrame, Notice, SenderFates, Want},
 };
 
 impl Outbound {
@@ -24,7 +24,8 @@ impl Outbound {
         }
         if connection > self.newest {
             // In a new connection the only frame is `Attach`, which an idle lane does not send.
-            return self.unsettled() > 0 || self.signals.wanting || self.signals.stopping;
+            let PendingSignals { wanting, stopping, fates_due, .. } = self.signals;
+            return self.unsettled() > 0 || wanting || stopping || fates_due;
         }
         if !self.is_attached_to(connection) {
             return false;
@@ -36,7 +37,7 @@ impl Outbound {
         if self.has_messages_to_send() {
             return !self.signals.blocked;
         }
-        self.is_fin_due()
+        self.signals.fates_due || self.is_fin_due()
     }
 
     /// Appends frames for `connection` to `out` until it holds `budget` bytes. Their messages count as sent. In a new
@@ -86,6 +87,9 @@ impl Outbound {
             return !self.signals.blocked;
         }
 
+        if std::mem::take(&mut self.signals.fates_due) {
+            self.push_frame(out, &LaneFrame::Notice(Notice::Senders(self.sender_fates)));
+        }
         if self.is_fin_due() {
             self.push_frame(out, &LaneFrame::Fin);
             self.signals.fin_sent = true;
@@ -155,6 +159,7 @@ impl Outbound {
             stopping: self.signals.stopping,
             active: self.signals.active,
             flush_below: self.signals.flush_below,
+            fates_due: self.sender_fates != SenderFates::default(),
             ..PendingSignals::default()
         };
     }

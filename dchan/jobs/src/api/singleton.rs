@@ -7,7 +7,7 @@ use std::{fmt, future::poll_fn, panic::AssertUnwindSafe, sync::Arc, task::Poll, 
 
 use dchan_core::{
     LogLimit, Node,
-    internal::{Deadline, describe_panic, environment, retry::ExponentialBackoff},
+    internal::{Deadline, describe_panic, environment, losing_senders, retry::ExponentialBackoff},
 };
 use futures::{FutureExt, future::BoxFuture};
 use parking_lot::Mutex;
@@ -130,12 +130,17 @@ impl Singleton {
             check_name("singleton", &self.name).map_err(SingletonError::Refused)?;
 
             let mut stopping = self.replicated.is_stopping.subscribe();
-            tokio::select! {
+            let mut offering = Box::pin(self.keep_offering(&mut *start));
+            let ended = tokio::select! {
                 biased;
                 _ = stopping.wait_for(|is_stopping| *is_stopping) => Ok(()),
                 () = self.node.closing() => Err(SingletonError::NodeStopped),
-                refused = self.keep_offering(&mut *start) => refused,
-            }
+                refused = &mut offering => refused,
+            };
+
+            // The shutdown interrupts the task before it gives up on handlers, when a drop would still be a clean end.
+            losing_senders(|| drop(offering));
+            ended
         })
     }
 
