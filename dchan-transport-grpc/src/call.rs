@@ -185,7 +185,7 @@ pub(crate) fn response(status: StatusCode) -> Response<()> {
 }
 
 /// Returns whether the content type is that of gRPC. It may have a suffix, as in `application/grpc+proto`.
-fn is_grpc(headers: &HeaderMap) -> bool {
+pub(crate) fn is_grpc(headers: &HeaderMap) -> bool {
     let Some(content_type) = headers.get(CONTENT_TYPE) else {
         return false;
     };

@@ -47,7 +47,9 @@ mod transport;
 mod waiters;
 
 #[cfg(feature = "mount")]
-pub use mount::{ClientInfo, GrpcService, MountedTransport, TlsConnections};
+pub use mount::{
+    ClientInfo, DrainError, GrpcService, MountedServer, MountedTransport, TlsConnections,
+};
 pub use transport::GrpcTransport;
 
 #[cfg(test)]

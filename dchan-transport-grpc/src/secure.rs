@@ -6,13 +6,13 @@ use dchan_core::{
     Addr, ErrorKind, Identity, TransportError,
     tls::{Tls, identity_of},
 };
-use rustls::{ServerConfig, pki_types::ServerName};
+use rustls::pki_types::ServerName;
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
     net::TcpStream,
     time::timeout,
 };
-use tokio_rustls::{TlsAcceptor, TlsConnector, server::TlsStream};
+use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use crate::{
     error,
@@ -25,6 +25,8 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 const MAX_DRAINED_BYTES: u64 = 64 * 1024;
 /// The name of HTTP/2 in the TLS handshake (ALPN).
 pub(crate) const ALPN_PROTOCOL: &[u8] = b"h2";
+/// A second name that nodes offer, and no server selects. By it, a shared port tells them from its other clients.
+pub(crate) const ALPN_OF_NODES: &[u8] = b"dchan-node";
 
 /// A socket that is ready for HTTP/2.
 pub(crate) struct ReadySocket {
@@ -49,8 +51,9 @@ pub(crate) async fn connect_tls(
 ) -> Result<ReadySocket, TransportError> {
     let name = ServerName::try_from(to.host().to_owned())
         .map_err(|error| TransportError::new(ErrorKind::Address, "dial", to).because(error))?;
-    let connector = TlsConnector::from(Arc::new(tls.client(ALPN_PROTOCOL)));
-    let socket = connector
+    let mut config = tls.client(ALPN_PROTOCOL);
+    config.alpn_protocols.push(ALPN_OF_NODES.to_vec());
+    let socket = TlsConnector::from(Arc::new(config))
         .connect(name, socket)
         .await
         .map_err(|error| error::tls_error("dial", to, error))?;
@@ -66,28 +69,28 @@ pub(crate) async fn accept_tls(
     peer: &Addr,
     tls: &Tls,
 ) -> Result<ReadySocket, TransportError> {
-    let socket = accept_handshake(socket, peer, tls.server(ALPN_PROTOCOL)).await?;
+    let accepting = TlsAcceptor::from(Arc::new(tls.server(ALPN_PROTOCOL))).accept(socket);
+    let socket = match accepting.into_fallible().await {
+        Ok(socket) => socket,
+        Err((error, socket)) => return Err(refuse(Some(socket), peer, error).await),
+    };
 
     let (_tcp, session) = socket.get_ref();
     let identity = session.peer_certificates().and_then(identity_of);
     Ok(ReadySocket::new(socket, identity, Encryption::Tls))
 }
 
-/// Runs a server's TLS handshake, and lets a refused peer learn the reason.
-pub(crate) async fn accept_handshake(
-    socket: TcpStream,
+/// Lets a peer learn why a server's TLS handshake has failed, and returns that error.
+pub(crate) async fn refuse(
+    socket: Option<TcpStream>,
     peer: &Addr,
-    config: ServerConfig,
-) -> Result<TlsStream<TcpStream>, TransportError> {
-    let accepting = TlsAcceptor::from(Arc::new(config)).accept(socket);
-    match accepting.into_fallible().await {
-        Ok(socket) => Ok(socket),
-        Err((error, socket)) => {
-            // The error of the handshake is the one to report, however the socket closes.
-            let _closed = timeout(DRAIN_TIMEOUT, drain_and_close(socket)).await;
-            Err(error::tls_error("accept from", peer, error))
-        }
+    error: io::Error,
+) -> TransportError {
+    if let Some(socket) = socket {
+        // The error of the handshake is the one to report, however the socket closes.
+        let _closed = timeout(DRAIN_TIMEOUT, drain_and_close(socket)).await;
     }
+    error::tls_error("accept from", peer, error)
 }
 
 /// Performs a lingering close: waits for a refused peer to close the connection first. Closing a socket with unread

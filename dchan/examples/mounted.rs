@@ -1,4 +1,4 @@
-//! One tonic server with a service of the application, `tonic-health` and dchan, on one port with mutual TLS. Each order
+//! One server with a tonic service of the application, `tonic-health` and dchan, on one port with mutual TLS. Each order
 //! becomes a durable job, which any instance ships:
 //!
 //! ```sh
@@ -18,7 +18,7 @@
 use std::{
     convert::Infallible,
     path::PathBuf,
-    sync::{Arc, OnceLock},
+    sync::Arc,
     task::{Context, Poll},
     time::Duration,
 };
@@ -26,21 +26,21 @@ use std::{
 use anyhow::Context as _;
 use dchan::{
     Addr, Job, Node, ReplicatedQueue,
-    grpc::{GrpcService, GrpcTransport, TlsConnections},
+    grpc::{GrpcTransport, MountedServer, TlsConnections},
     tls::Tls,
 };
-use tokio::{net::TcpListener, sync::oneshot, time::timeout};
+use tokio::net::TcpListener;
 use tonic::{
     Request, Response, Status,
     body::Body,
     codegen::{BoxFuture, Service, http},
     server::{Grpc, NamedService},
-    transport::Server,
+    service::Routes,
 };
 use tonic_prost::ProstCodec;
 
-/// The server closes the connection of a frozen peer after twice this time. Its shutdown would otherwise wait for that peer.
-const KEEPALIVE: Duration = Duration::from_secs(3);
+/// How long the application's requests may take after a SIGTERM.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
@@ -57,41 +57,34 @@ pub(crate) async fn run(mut args: impl Iterator<Item = String>) -> anyhow::Resul
 
     // The server starts first, because the node finds its cluster through it.
     let (transport, dchan) = GrpcTransport::new().tls(tls.clone()).mounted();
-    let (health, health_service) = tonic_health::server::health_reporter();
-    health.set_not_serving::<Orders>().await;
-    let orders = Orders::default();
-    let router = Server::builder()
-        .initial_connection_window_size(GrpcService::CONNECTION_WINDOW)
-        .http2_keepalive_interval(Some(KEEPALIVE))
-        .http2_keepalive_timeout(Some(KEEPALIVE))
-        .add_service(orders.clone())
-        .add_service(health_service)
-        .add_service(dchan);
     let connections = TlsConnections::new(TcpListener::bind(addr.as_str()).await?, tls)?;
-    let (stop_server, server_stopping) = oneshot::channel::<()>();
-    let server = tokio::spawn(router.serve_with_incoming_shutdown(connections, async {
-        let _dropped = server_stopping.await;
-    }));
-
+    let server = MountedServer::start(connections, dchan);
     let builder = Node::builder(&addr).transport(Arc::new(transport));
     let node = builder.founders(args).data_dir(data).start().await?;
-    let queue = node.jobs("orders").await?;
-    orders.queue.get_or_init(|| queue);
+
+    // Before this, and during the drain, orders and health checks get the status UNAVAILABLE.
+    let orders = Orders { queue: node.jobs("orders").await? };
+    let (health, health_service) = tonic_health::server::health_reporter();
     health.set_serving::<Orders>().await;
+    server.serve(Routes::new(orders).add_service(health_service).into_axum_router());
 
     let shipping = async { anyhow::Ok(node.worker("orders").run(ship).await?) };
     let stopping = async {
         println!("serving at {addr}");
         terminated().await?;
+
+        // The orders in progress still need the node.
         health.set_not_serving::<Orders>().await;
+        if let Err(error) = server.drain(DRAIN_TIMEOUT).await {
+            println!("{error}");
+        }
         anyhow::Ok(node.clone().shutdown().await?)
     };
     tokio::try_join!(shipping, stopping)?;
 
     // The server stops last, because the node hands its work over through it.
-    drop(stop_server);
-    let stopped = timeout(4 * KEEPALIVE, server).await;
-    Ok(stopped.context("the server still waits for a client")???)
+    server.stop().await;
+    Ok(())
 }
 
 async fn ship(item: Job<String>) -> Result<(), Infallible> {
@@ -115,16 +108,14 @@ async fn terminated() -> std::io::Result<()> {
 }
 
 /// The application's own service.
-#[derive(Clone, Default)]
+#[derive(Clone)]
 struct Orders {
-    /// It is empty until the node has started.
-    queue: Arc<OnceLock<ReplicatedQueue<String>>>,
+    queue: ReplicatedQueue<String>,
 }
 
 impl Orders {
     async fn place(&self, order: Request<Order>) -> Result<Response<()>, Status> {
-        let queue = self.queue.get().ok_or_else(|| Status::unavailable("the shop is starting"))?;
-        let pushed = queue.push(order.into_inner().item).await;
+        let pushed = self.queue.push(order.into_inner().item).await;
         pushed.map_err(|error| Status::unavailable(error.to_string()))?;
         Ok(Response::new(()))
     }

@@ -7,6 +7,7 @@ use std::{
     io,
     net::SocketAddr,
     pin::Pin,
+    sync::Arc,
     task::{Context, Poll},
     time::Duration,
 };
@@ -15,7 +16,7 @@ use axum::{
     extract::connect_info,
     serve::{self, IncomingStream},
 };
-use dchan_core::{Addr, tls::Tls};
+use dchan_core::tls::Tls;
 use futures::{
     Stream, StreamExt,
     stream::{self, BoxStream},
@@ -29,7 +30,8 @@ use tokio_rustls::server::TlsStream;
 use tonic::transport::server::{Connected, TcpConnectInfo, TlsConnectInfo};
 use tracing::{debug, error};
 
-use crate::{acceptor::Acceptor, secure};
+use super::handshake::Certificates;
+use crate::acceptor::Acceptor;
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum number of handshakes at a time. A further one ends the oldest, so idle sockets keep no client out.
@@ -40,11 +42,11 @@ type Accepted = (TlsStream<TcpStream>, SocketAddr);
 
 /// The TLS connections of a port that a [mounted](crate::GrpcTransport::mounted) node shares with the application.
 ///
-/// Pass this to tonic's `serve_with_incoming`, or to `axum::serve` together with [`ClientInfo`].
+/// Pass this to a [`MountedServer`](super::MountedServer), to tonic's `serve_with_incoming`, or to `axum::serve`
+/// together with [`ClientInfo`].
 ///
-/// The server presents the node's certificate, and follows its renewals. A client may present no certificate, and can
-/// then use only the application's services. One that presents a certificate from another authority than the cluster's
-/// is refused. To admit such clients, use tonic's own TLS settings instead.
+/// The server speaks TLS 1.3, and follows the renewals of its certificates. A client may present no certificate, and can
+/// then use only the application's services.
 ///
 /// A handshake may take 10 s. If more than 256 are in progress, the oldest one is ended.
 pub struct TlsConnections {
@@ -53,17 +55,48 @@ pub struct TlsConnections {
 }
 
 impl TlsConnections {
-    /// Accepts the connections of `listener` while the server runs.
+    /// Accepts the connections of `listener` while the server runs, and presents the node's certificate to all clients.
+    ///
+    /// That certificate must name the host. An identity file names none, so only nodes accept it, and the server warns
+    /// of each other client that fails. A client with a certificate from another authority than the cluster's is refused.
+    /// [`with_application_tls`](Self::with_application_tls) has neither limit.
     ///
     /// # Errors
     ///
     /// Returns an error if the listener's address cannot be read.
     pub fn new(listener: TcpListener, tls: Tls) -> io::Result<Self> {
+        Self::with_certificates(listener, Certificates::new(tls, None))
+    }
+
+    /// Like [`new`](Self::new), but only nodes get the certificate of `node`. All other clients get that of
+    /// `application`, which may come from any authority, such as a public one.
+    ///
+    /// The CA file of `application` says whose client certificates the application's services accept. Take the cluster's
+    /// `ca.pem` if your clients have none. Whatever it contains, only a certificate of the cluster makes a client a node.
+    ///
+    /// A proxy that terminates TLS counts among the other clients, also if it speaks for nodes.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the listener's address cannot be read.
+    pub fn with_application_tls(
+        listener: TcpListener,
+        node: Tls,
+        application: Tls,
+    ) -> io::Result<Self> {
+        Self::with_certificates(listener, Certificates::new(node, Some(application)))
+    }
+
+    fn with_certificates(listener: TcpListener, certificates: Certificates) -> io::Result<Self> {
         let acceptor = Acceptor::new(listener)?;
         let local = acceptor.local;
 
-        let handshakes =
-            Handshakes { acceptor, tls, tasks: JoinSet::new(), oldest_first: VecDeque::new() };
+        let handshakes = Handshakes {
+            acceptor,
+            certificates: Arc::new(certificates),
+            tasks: JoinSet::new(),
+            oldest_first: VecDeque::new(),
+        };
         let accepted = stream::unfold(handshakes, async |mut handshakes| {
             Some((handshakes.next().await, handshakes))
         });
@@ -134,7 +167,7 @@ impl connect_info::Connected<IncomingStream<'_, TlsConnections>> for ClientInfo 
 /// Runs each handshake in a task of its own, so that a slow client delays no other.
 struct Handshakes {
     acceptor: Acceptor,
-    tls: Tls,
+    certificates: Arc<Certificates>,
     tasks: JoinSet<Option<Accepted>>,
     oldest_first: VecDeque<AbortHandle>,
 }
@@ -166,9 +199,9 @@ impl Handshakes {
             oldest.abort();
         }
 
-        let tls = self.tls.clone();
+        let certificates = self.certificates.clone();
         let task = self.tasks.spawn(async move {
-            match handshake(socket, from, &tls).await {
+            match handshake(socket, from, &certificates).await {
                 Ok(socket) => Some((socket, from)),
                 Err(error) => {
                     debug!(%from, ?error, "connection closed: its TLS handshake failed");
@@ -183,15 +216,9 @@ impl Handshakes {
 async fn handshake(
     socket: TcpStream,
     from: SocketAddr,
-    tls: &Tls,
+    certificates: &Certificates,
 ) -> io::Result<TlsStream<TcpStream>> {
     socket.set_nodelay(true)?;
-
-    let mut config = tls.open_server(secure::ALPN_PROTOCOL);
-    // The application's other clients may not speak HTTP/2.
-    config.alpn_protocols.push(b"http/1.1".to_vec());
-
-    let peer = Addr::from(from);
-    let accepting = secure::accept_handshake(socket, &peer, config);
+    let accepting = certificates.accept(socket, from);
     timeout(HANDSHAKE_TIMEOUT, accepting).await?.map_err(io::Error::other)
 }

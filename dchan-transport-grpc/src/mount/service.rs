@@ -27,8 +27,8 @@ use crate::call::{LINK_PATH, rejection};
 
 /// The gRPC service through which other nodes reach a [mounted](crate::GrpcTransport::mounted) node.
 ///
-/// Pass it to tonic's `Server::add_service`, or to axum's `Router::route_service` with [`PATH`](Self::PATH). While the
-/// node does not run, it answers with the status `UNAVAILABLE`.
+/// Pass it to a [`MountedServer`](super::MountedServer), to tonic's `Server::add_service`, or to axum's
+/// `Router::route_service` with [`PATH`](Self::PATH). While the node does not run, it answers with the status `UNAVAILABLE`.
 #[derive(Clone, Debug)]
 pub struct GrpcService {
     pub(super) slot: Arc<ListenerSlot>,

@@ -48,13 +48,13 @@ use crate::{
     secure::{ALPN_PROTOCOL, Socket},
 };
 
-const LONG: Duration = Duration::from_secs(30);
-const HOST: &str = "127.0.0.1";
-const ORDERS_PATH: &str = "/shop.Orders/List";
+pub(super) const LONG: Duration = Duration::from_secs(30);
+pub(super) const HOST: &str = "127.0.0.1";
+pub(super) const ORDERS_PATH: &str = "/shop.Orders/List";
 
 /// A service of the application, which answers everybody.
 #[derive(Clone)]
-struct Orders;
+pub(super) struct Orders;
 
 impl NamedService for Orders {
     const NAME: &str = "shop.Orders";
@@ -84,7 +84,7 @@ fn member(cluster: &Authority) -> GrpcTransport {
     GrpcTransport::new().tls(certified(cluster, cluster, HOST))
 }
 
-fn without_certificate(trusted: &Authority) -> ClientConfig {
+pub(super) fn without_certificate(trusted: &Authority) -> ClientConfig {
     let mut roots = RootCertStore::empty();
     roots.add(parse(trusted.certificate_pem())).unwrap();
     let provider = certified(trusted, trusted, HOST)
@@ -131,13 +131,13 @@ pub(super) async fn request(
 }
 
 /// Returns the status with which the server ends a call at once, or `None` if it accepts the call.
-async fn status_of(tls: Option<ClientConfig>, to: &Addr, path: &str) -> Option<Code> {
+pub(super) async fn status_of(tls: Option<ClientConfig>, to: &Addr, path: &str) -> Option<Code> {
     let response = request(tls, to, path, Bytes::new()).await;
     let response = timeout(LONG, response).await.expect("an answer").unwrap();
     Status::from_header_map(response.headers()).map(|status| status.code())
 }
 
-async fn bind() -> (TcpListener, Addr) {
+pub(super) async fn bind() -> (TcpListener, Addr) {
     let socket = TcpListener::bind((HOST, 0)).await.unwrap();
     let at = socket.local_addr().unwrap().into();
     (socket, at)
@@ -175,7 +175,7 @@ async fn on_axum(cluster: &Authority) -> (MountedTransport, Addr) {
 }
 
 /// Returns the dialled and the accepted end of a connection.
-async fn meet(
+pub(super) async fn meet(
     dialler: &GrpcTransport,
     listener: &mut Box<dyn Listener>,
 ) -> (Connection, Connection) {
@@ -186,7 +186,7 @@ async fn meet(
 }
 
 /// Checks that the node refuses this client, while the application's service answers it.
-async fn assert_refused(client: Option<ClientConfig>, listener: &mut Box<dyn Listener>) {
+pub(super) async fn assert_refused(client: Option<ClientConfig>, listener: &mut Box<dyn Listener>) {
     let at = listener.local_addr();
     assert_eq!(status_of(client.clone(), &at, ORDERS_PATH).await, Some(Code::Ok));
 
@@ -201,7 +201,7 @@ fn reason(error: TransportError) -> String {
 }
 
 /// Starts a node, which joins the founders or is one of them.
-async fn start(
+pub(super) async fn start(
     transport: impl Transport,
     at: &Addr,
     founders: &[Addr],

@@ -52,21 +52,17 @@ impl GrpcTransport {
     /// ```no_run
     /// # async fn run() -> Result<(), Box<dyn std::error::Error>> {
     /// use dchan_core::tls::Tls;
-    /// use dchan_transport_grpc::{GrpcService, GrpcTransport, TlsConnections};
+    /// use dchan_transport_grpc::{GrpcTransport, MountedServer, TlsConnections};
     /// use tokio::net::TcpListener;
-    /// use tonic::transport::Server;
     ///
-    /// let tls = Tls::from_identity_file("certs/identity.pem")?;
+    /// let tls = Tls::from_files("certs/ca.pem", "certs/10.0.0.1.pem", "certs/10.0.0.1.key")?;
     /// let (transport, service) = GrpcTransport::new().tls(tls.clone()).mounted();
     ///
     /// let connections = TlsConnections::new(TcpListener::bind("10.0.0.1:50051").await?, tls)?;
-    /// let server = Server::builder()
-    ///     .initial_connection_window_size(GrpcService::CONNECTION_WINDOW)
-    ///     // The application adds its own services here.
-    ///     .add_service(service);
-    /// tokio::spawn(server.serve_with_incoming(connections));
+    /// let server = MountedServer::start(connections, service);
     ///
     /// // Now start the node: `Node::builder("10.0.0.1:50051").transport(Arc::new(transport))`.
+    /// // Then pass the application's router to `server.serve`.
     /// # Ok(()) }
     /// ```
     ///
@@ -82,8 +78,10 @@ impl GrpcTransport {
     ///
     /// # The server's settings
     ///
-    /// Set [`GrpcService::CONNECTION_WINDOW`]. The sockets belong to the server, so only its HTTP/2 keepalive closes those
-    /// of peers that are frozen or have vanished. Without one, its graceful shutdown waits for them. A limit on the age of connections makes nodes connect again.
+    /// A [`MountedServer`](super::MountedServer) needs none. On another server, set [`GrpcService::CONNECTION_WINDOW`].
+    /// The sockets belong to the server, so only its HTTP/2 keepalive closes those of peers that are frozen or have
+    /// vanished. Without one, its graceful shutdown waits for them. A limit on the age of connections makes nodes connect
+    /// again.
     ///
     /// # Starting and stopping
     ///
