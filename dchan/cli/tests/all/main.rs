@@ -34,6 +34,8 @@ mod done;
 mod fields;
 mod files;
 #[cfg(unix)]
+mod gateway;
+#[cfg(unix)]
 mod headers;
 #[cfg(unix)]
 mod identity;
