@@ -10,7 +10,7 @@
 //! $gateway worker small 127.0.0.1:700{1,2,3} &
 //! $gateway worker large 127.0.0.1:700{1,2,3} &
 //! PYTHONPATH=dchan/examples/languages dchan serve generate --stream --keep-running --at-once 2 --tag model=small \
-//!     -- python3 dchan/examples/gateway/worker.py &
+//!     -- python3 dchan/examples/gateway/model.py &
 //!
 //! curl -N --data 'to be or not to be' http://127.0.0.1:8081/models/small/answers  # once all have started
 //! cat target/gateway/bills/*

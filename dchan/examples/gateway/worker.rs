@@ -1,4 +1,4 @@
-//! A worker in Rust. `worker.py` is the same in Python.
+//! A worker in Rust. `model.py` is the same in Python.
 
 use std::time::Duration;
 

@@ -86,7 +86,7 @@ impl Gateway {
         let mut command = self.cluster.program();
         command.args("serve generate --stream --keep-running --at-once 2".split(' '));
         command.args(["--tag", "model=small", "--", "python3"]);
-        command.arg(format!("{EXAMPLES}/gateway/worker.py"));
+        command.arg(format!("{EXAMPLES}/gateway/model.py"));
         command.env("DCHAN_PEERS", self.cluster.founders.join(","));
         command.env("PYTHONPATH", format!("{EXAMPLES}/languages"));
         command.env("PYTHONDONTWRITEBYTECODE", "1");
