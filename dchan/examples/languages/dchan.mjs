@@ -1,12 +1,20 @@
-// Workers and producers for dchan. Copy this file next to your program. It needs Node 26, and no package.
+// Workers, servers and clients for dchan. Copy this file next to your program. It needs Node 26, and no package.
 //
 //   import { push, work } from "./dchan.mjs";
 //
 //   await work((job) => console.log("hello", job.value.name)); // dchan work greetings --keep-running -- node worker.mjs
 //   await push("greetings", { name: "Ann" });                  // with DCHAN_URL and DCHAN_PUSH_TOKEN in the environment
+//
+// `work` exchanges lines of JSON with the command that has started this program. `push`, `publish`, `call` and `stream` use
+// the HTTP API of a node.
 
 import { randomUUID } from "node:crypto";
-import { setTimeout as sleep } from "node:timers/promises";
+import { once } from "node:events";
+import { closeSync, constants, fstatSync, openSync } from "node:fs";
+import http from "node:http";
+import https from "node:https";
+import { Socket } from "node:net";
+import { setImmediate as nextTurn, setTimeout as sleep } from "node:timers/promises";
 import { inspect, types } from "node:util";
 
 // The timeout of one attempt to push, and the pauses between the attempts, in seconds. They take at most four minutes.
@@ -25,8 +33,28 @@ const REMEMBER = "5m";
  * @property {string} [idempotencyKey] The same in each attempt, and different for each subscriber. A call has none.
  * @property {string} [topic] Only an event has a topic.
  * @property {Record<string, string>} headers
- * @property {AbortSignal} signal Aborted if the job is cancelled, has gone to another worker, or has exceeded
- *   --time-limit. The handler then has 5 s to end, so pass this to fetch and to timers.
+ * @property {AbortSignal} signal Aborted if the job is cancelled, has gone to another worker or has exceeded --time-limit,
+ *   or if the caller has left. The handler then has 5 s to end, so pass this to fetch and to timers.
+ */
+
+/**
+ * The result of `push` with `details: true`.
+ *
+ * @typedef {object} Pushed
+ * @property {string} id
+ * @property {boolean | null} added False if another job has the key or the id. Null if that may be the job of an earlier
+ *   attempt of this push.
+ * @property {string} [warning] Says that this other job has failed, so that nothing runs.
+ */
+
+/**
+ * The result of `publish`, with the fields of the response to `POST /topics/NAME`.
+ *
+ * @typedef {object} Published
+ * @property {string} id
+ * @property {number} queues The queues that have the event.
+ * @property {number} known How many of them had it before.
+ * @property {number} missed The full queues that were skipped, because they may miss events.
  */
 
 /** Throw this to fail a job for good, without further attempts. */
@@ -40,53 +68,57 @@ export class Snooze extends Error {
   }
 }
 
-/** A push has failed. `status` is that of the last response, or undefined if there was none. */
-export class PushError extends Error {
-  name = "PushError";
-
+/** A request to the HTTP API has failed. `status` is that of the last response, or undefined if there was none. */
+export class RequestError extends Error {
   constructor(message, { status, ...options } = {}) {
     super(message, options);
     this.status = status;
   }
 }
 
+/** A push or a publish has failed. */
+export class PushError extends RequestError {
+  name = "PushError";
+}
+
+/** A call has failed, or a stream is not whole. */
+export class CallError extends RequestError {
+  name = "CallError";
+}
+
 /**
  * Calls the handler for each job, for up to `--at-once` at a time, until `dchan work` stops.
  *
- * A return completes the job, and an exception fails the attempt. Under `dchan serve`, the result is the reply.
+ * A return completes the job, and an exception fails the attempt. Under `dchan serve`, the result is the reply. Under
+ * `dchan serve --stream`, the handler yields the items, and is closed if the caller leaves.
  *
  * @param {(job: Job) => unknown} handler
  */
 export async function work(handler) {
-  if (!("DCHAN_KEEP_RUNNING" in process.env)) {
-    console.error("this program needs the option --keep-running: dchan work QUEUE --keep-running -- COMMAND");
+  if (!("DCHAN_KEEP_RUNNING" in process.env)) refuseToRun();
 
-    // A shell around this program may hide its exit status, and so complete the job. It is in the job's process group.
-    if ("DCHAN_ATTEMPT" in process.env) {
-      process.on("SIGTERM", () => {});
-      process.kill(0, "SIGTERM");
-    }
-    process.exit(1);
-  }
-
-  // Stdout is for answers, so all that the handler prints goes to stderr.
-  const writeAnswer = process.stdout.write.bind(process.stdout);
-  process.stdout.write = process.stderr.write.bind(process.stderr);
+  const tasks = takeStdin();
+  const writeLine = await takeStdout();
 
   const running = new Map();
-  for await (const line of linesOf(process.stdin)) {
+  for await (const line of linesOf(tasks.setEncoding("utf8"))) {
     const task = parse(line);
-    if (task.cancel) {
-      running.get(task.id)?.abort();
+    if (!("job" in task)) {
+      running.get(task.id)?.notify(task);
       continue;
     }
 
-    const cancellation = new AbortController();
-    running.set(task.id, cancellation);
-    attempt(handler, jobOf(task, cancellation.signal)).then((answer) => {
+    const attempt = new Attempt(task, writeLine);
+    running.set(task.id, attempt);
+    attempt.run(handler).then((answer) => {
       running.delete(task.id);
-      writeAnswer(`${answer}\n`);
+      writeLine(answer);
     });
+  }
+
+  // No more credit can come, so a stream would wait for ever.
+  for (const attempt of running.values()) {
+    if (attempt.isStream) attempt.cancel();
   }
 }
 
@@ -97,30 +129,470 @@ export async function work(handler) {
  * your own, a repeated call adds none either, until 5 minutes after the job is over, or as `remember` says. The other
  * options are the parameters of `POST /queues/NAME/jobs`, such as `{ after: "5s", expiresAfter: "1h" }`.
  *
+ * A push that adds no job says so on stderr. With `details: true`, it returns that in a `Pushed` instead.
+ *
+ * @template {boolean} [Details=false]
  * @param {string} queue
  * @param {unknown} value
- * @returns {Promise<string>}
+ * @param {{ key?: string, details?: Details, [option: string]: unknown }} [options]
+ * @returns {Promise<Details extends true ? Pushed : string>}
  */
-export async function push(queue, value, { key, ...options } = {}) {
-  const request = pushRequest(queue, value, key, options);
+export async function push(queue, value, { key, details, ...options } = {}) {
+  const request = repeatableRequest(`/queues/${encodeURIComponent(queue)}/jobs`, value, key, options);
+  const { reply: pushed, wasRepeated } = await sendWithRetries(request, `a push to ${queue}`);
 
-  for (const pause of PAUSES) {
-    try {
-      return await send(request);
-    } catch (error) {
-      if (!mayPass(error)) throw error;
-      console.error(`a push to ${queue} is tried again in ${pause} s: ${error.message}`);
-      await sleep(pause * 1000);
+  if (wasRepeated && !pushed.added) {
+    const mayBeTaken = isSet(key) || ["id", "unique", "after-batch"].some((name) => request.parameters.has(name));
+    pushed.added = mayBeTaken ? null : true;
+  }
+  if (details) return pushed;
+
+  if (pushed.warning || pushed.added === false) {
+    console.error(`a push to ${queue} has added no job beside ${pushed.id}: ${pushed.warning ?? "its key or id is taken"}`);
+  }
+  return pushed.id;
+}
+
+/**
+ * Adds an event to each queue that subscribes to the topic, and returns once it is fsynced.
+ *
+ * Retries and `key` work as for `push`. The other options are the parameters of `POST /topics/NAME`. An event without any
+ * subscriber is dropped, with a warning on stderr.
+ *
+ * @param {string} topic
+ * @param {unknown} value
+ * @param {{ key?: string, [option: string]: unknown }} [options]
+ * @returns {Promise<Published>}
+ */
+export async function publish(topic, value, { key, ...options } = {}) {
+  const request = repeatableRequest(`/topics/${encodeURIComponent(topic)}`, value, key, options);
+  const { reply } = await sendWithRetries(request, `a publish to ${topic}`);
+
+  const { warning, ...published } = reply;
+  if (warning) console.error(`a publish to ${topic}: ${warning}`);
+  return published;
+}
+
+/**
+ * Calls a service, and returns its reply. `within` is the timeout, such as "500ms" or a number of seconds.
+ *
+ * The node sends an `idempotent` call to another server if the first one is lost. No other call runs twice.
+ *
+ * @param {string} service
+ * @param {unknown} value
+ * @param {{ within?: string | number, idempotent?: boolean, signal?: AbortSignal }} [options]
+ * @returns {Promise<any>}
+ */
+export async function call(service, value, { signal, ...options } = {}) {
+  const request = new ApiRequest(CallError, `/calls/${encodeURIComponent(service)}`, value, options);
+  return await request.reply(secondsOf(options.within ?? "10s") + TIMEOUT, signal);
+}
+
+/**
+ * Calls a service that streams, and yields its items. The call is made when the first item is asked for.
+ *
+ * The iterator ends normally only if the stream is whole, and otherwise throws a `CallError`. Leaving its loop or aborting
+ * `signal` cancels the handler. `within` limits the wait until a handler has begun, and `itemWithin` the wait for each item.
+ *
+ * @param {string} service
+ * @param {unknown} value
+ * @param {{ within?: string | number, itemWithin?: string | number, idempotent?: boolean, signal?: AbortSignal }} [options]
+ * @returns {AsyncGenerator<any, void>}
+ */
+export async function* stream(service, value, { signal, ...options } = {}) {
+  const request = new ApiRequest(CallError, `/calls/${encodeURIComponent(service)}`, value, options);
+  request.headers["Accept"] = "text/event-stream";
+  const timeout = secondsOf(options.within ?? "10s") + secondsOf(options.itemWithin ?? "1m") + TIMEOUT;
+
+  let count = 0;
+  for await (const { name, data } of eventsOf(request.send(timeout, signal))) {
+    signal?.throwIfAborted();
+    if (name === "message") {
+      count += 1;
+      yield request.parse(data);
+    } else if (name === "error") {
+      const problem = request.parse(data);
+      throw request.error(`the stream has failed after ${count} items: ${problem.detail}`, problem.status);
+    } else if (name === "end" && request.parse(data).items === count) {
+      return;
     }
   }
 
-  return await send(request);
+  throw request.error(`the stream was cut after ${count} items`);
 }
 
+// Running handlers
+
+function refuseToRun() {
+  console.error("this program needs the option --keep-running: dchan work QUEUE --keep-running -- COMMAND");
+
+  // A shell around this program may hide its exit status, and so complete the job. It is in the job's process group.
+  if ("DCHAN_ATTEMPT" in process.env) {
+    process.on("SIGTERM", () => {});
+    process.kill(0, "SIGTERM");
+  }
+  process.exit(1);
+}
+
+// Returns the stream of tasks, and keeps it from the handler's children: ssh or ffmpeg would read the next jobs.
+function takeStdin() {
+  const tasks = reopenPipe(0, constants.O_RDONLY);
+  if (tasks === undefined) return process.stdin;
+
+  process.stdin.destroy();
+  replaceDescriptor(0, "/dev/null", "r");
+  return new Socket({ fd: tasks, writable: false });
+}
+
+// Returns the function that writes a line for dchan. All that the handler and its children print goes to stderr instead.
+async function takeStdout() {
+  let write = process.stdout.write.bind(process.stdout);
+  process.stdout.write = process.stderr.write.bind(process.stderr);
+  // What the program has printed before may still be on its way.
+  await new Promise((resolve) => write("", resolve));
+
+  const answers = reopenPipe(1, constants.O_WRONLY);
+  if (answers !== undefined) {
+    replaceDescriptor(1, canOpen("/dev/fd/2", "a") ? "/dev/fd/2" : "/dev/null", "a");
+    const pipe = new Socket({ fd: answers, readable: false });
+    write = pipe.write.bind(pipe);
+  }
+  return (line) => write(`${line}\n`);
+}
+
+// Returns a descriptor for the same pipe that no child inherits. Node has no `dup`, but /dev/fd does the same.
+function reopenPipe(descriptor, flags) {
+  const status = fstatSync(descriptor);
+  if (!status.isFIFO() && !status.isSocket()) return undefined;
+
+  try {
+    return openSync(`/dev/fd/${descriptor}`, flags);
+  } catch (error) {
+    // Linux refuses this for a socket, and for the pipe of another user.
+    const name = descriptor === 0 ? "stdin" : "stdout";
+    console.error(`dchan.mjs cannot keep ${name} from child processes, so do not let them inherit it: ${error.message}`);
+    return undefined;
+  }
+}
+
+// Node has no `dup2` either, but a file that is opened gets the lowest free descriptor.
+function replaceDescriptor(descriptor, path, flags) {
+  closeSync(descriptor);
+  if (openSync(path, flags) !== descriptor) {
+    throw new Error(`another thread has taken descriptor ${descriptor}: call work() while no file is being opened`);
+  }
+}
+
+function canOpen(path, flags) {
+  try {
+    closeSync(openSync(path, flags));
+    return true;
+  } catch {
+    return false;
+  }
+}
+
+// Turns what the handler returns or throws for one task into lines for dchan.
+class Attempt {
+  #job;
+  #writeLine;
+  #cancellation = new AbortController();
+  // The items that the stream may still send, and the function that ends its wait for more.
+  #credit = 0;
+  #wake = () => {};
+
+  constructor(task, writeLine) {
+    this.isStream = task.stream === true;
+    this.#writeLine = writeLine;
+    this.#job = {
+      value: task.job,
+      id: task.id,
+      attempt: task.attempt,
+      idempotencyKey: task.idempotency_key,
+      topic: task.topic,
+      headers: task.headers,
+      signal: this.#cancellation.signal,
+    };
+  }
+
+  notify(line) {
+    if (line.cancel) {
+      this.cancel();
+    } else if (line.more) {
+      this.#credit += line.more;
+      this.#wake();
+    }
+  }
+
+  cancel() {
+    this.#cancellation.abort();
+    this.#wake();
+  }
+
+  // Calls the handler, and returns the answer. The items of a stream are sent first.
+  async run(handler) {
+    try {
+      const result = await handler(this.#job);
+      if (!this.isStream) return this.#done(result);
+
+      await this.#send(result);
+      return this.#done();
+    } catch (error) {
+      return this.#fail(error);
+    }
+  }
+
+  get #isCancelled() {
+    return this.#cancellation.signal.aborted;
+  }
+
+  async #send(result) {
+    const iterate = result?.[Symbol.asyncIterator] ?? result?.[Symbol.iterator];
+    if (!iterate || typeof result === "string" || ArrayBuffer.isView(result)) {
+      throw new TypeError(`with --stream, the handler must yield its items, but it has returned ${typeof result}`);
+    }
+
+    const items = iterate.call(result);
+    try {
+      while (await this.#takeCredit()) {
+        const { done, value } = await items.next();
+        if (done) return;
+
+        // JSON.stringify would leave the field out for `undefined`.
+        const item = JSON.stringify(await value) ?? "null";
+        this.#writeLine(`{"id":${JSON.stringify(this.#job.id)},"item":${item}}`);
+      }
+    } finally {
+      await items.return?.();
+    }
+  }
+
+  // Returns false if the stream is cancelled.
+  async #takeCredit() {
+    // A generator that never waits must not keep the others from running, nor its cancellation from arriving.
+    await nextTurn();
+
+    while (this.#credit === 0 && !this.#isCancelled) {
+      await new Promise((resolve) => (this.#wake = resolve));
+    }
+    this.#credit -= 1;
+    return !this.#isCancelled;
+  }
+
+  #done(result) {
+    if (types.isGeneratorObject(result)) {
+      throw new TypeError("the handler is a generator, which nothing runs except `dchan serve --stream --keep-running`");
+    }
+    if (this.#isCancelled) return this.#failure("fail", "the handler may have left it unfinished");
+
+    const isCall = this.#job.idempotencyKey === undefined;
+    return this.#answer("done", isCall ? { answer: result } : {});
+  }
+
+  #fail(error) {
+    if (error instanceof Refuse) return this.#failure("refuse", error.message);
+    if (error instanceof Snooze) return this.#answer("snooze", { seconds: error.seconds });
+    if (this.#isCancelled && error?.name === "AbortError") return this.#done();
+
+    console.error(`attempt ${this.#job.attempt} of job ${this.#job.id}:`, error);
+    return this.#failure("fail", error instanceof Error ? String(error) : inspect(error));
+  }
+
+  #failure(outcome, reason) {
+    // A text that was cut short may end with half a character.
+    return this.#answer(outcome, { reason: String(reason).toWellFormed() });
+  }
+
+  #answer(outcome, details) {
+    return JSON.stringify({ id: this.#job.id, outcome, ...details });
+  }
+}
+
+// Using the HTTP API
+
+// A POST to the HTTP API. It throws errors of the class `Failure`, and none of them has the token.
+class ApiRequest {
+  headers = { "Content-Type": "application/json" };
+  #Failure;
+  #token;
+  #url;
+  #body;
+
+  constructor(Failure, path, value, options) {
+    // The file of a secret often ends with a newline.
+    const base = process.env.DCHAN_URL?.trim();
+    const token = process.env.DCHAN_PUSH_TOKEN?.trim();
+
+    // These errors do not quote the variables, which may have been swapped.
+    if (!base || !token) {
+      const action = Failure === PushError ? "a push" : "a call";
+      throw new Failure(`${action} needs DCHAN_URL and DCHAN_PUSH_TOKEN: the address and the token of a node with --http`);
+    }
+    if (!/^[!-~]+$/.test(token)) throw new Failure("DCHAN_PUSH_TOKEN has a space or another character that no token has");
+    if (!/^https?:\/\/[^\s/?#@]+(\/[^\s?#]*)?$/i.test(base) || !URL.canParse(base)) {
+      throw new Failure("DCHAN_URL must have the form http://HOST:PORT or https://HOST:PORT, without a user or a query");
+    }
+
+    this.#Failure = Failure;
+    this.#token = token;
+    this.#url = new URL(base.replace(/\/+$/, "") + path);
+    this.#body = Buffer.from(JSON.stringify(value) ?? "");
+
+    for (const [name, option] of Object.entries(options)) {
+      const dashed = name.replace(/[A-Z]/g, (letter) => `-${letter.toLowerCase()}`);
+      for (const item of [option ?? []].flat()) this.parameters.append(dashed, textOf(name, item));
+    }
+  }
+
+  get parameters() {
+    return this.#url.searchParams;
+  }
+
+  async reply(timeout, signal) {
+    const chunks = await Array.fromAsync(this.send(timeout, signal));
+    return this.parse(chunks.join(""));
+  }
+
+  // Yields the text of a response with a status of success. The timeout is for each read, in seconds.
+  async *send(timeout, signal) {
+    // `fetch` would not wait for more than five minutes.
+    const client = this.#url.protocol === "https:" ? https : http;
+    const headers = { "Authorization": `Bearer ${this.#token}`, ...this.headers };
+    const request = client.request(this.#url, { method: "POST", headers, signal });
+    // An error during the response also ends the reading of its body, and is reported from there.
+    request.on("error", () => {});
+
+    let hasTimedOut = false;
+    const startTimer = () => setTimeout(() => {
+      hasTimedOut = true;
+      request.destroy();
+    }, timeout * 1000);
+
+    let timer = startTimer();
+    try {
+      const [response] = await once(request.end(this.#body), "response");
+      response.setEncoding("utf8");
+      if (response.statusCode >= 300) {
+        const problem = (await response.toArray()).join("").trim();
+        throw this.error(`status ${response.statusCode}: ${problem}`, response.statusCode);
+      }
+
+      for await (const chunk of response) {
+        // The time that the reader takes does not count.
+        clearTimeout(timer);
+        yield chunk;
+        timer = startTimer();
+      }
+    } catch (cause) {
+      signal?.throwIfAborted();
+      if (cause instanceof RequestError) throw cause;
+
+      // The cause is left out, because it may quote a response, and so the token.
+      const reason = hasTimedOut ? `nothing came for ${timeout} s` : cause.message || cause.code;
+      throw this.error(`no whole response from ${this.#url.origin}: ${reason}`);
+    } finally {
+      clearTimeout(timer);
+    }
+  }
+
+  parse(text) {
+    try {
+      return parse(text);
+    } catch {
+      throw this.error(`the response from ${this.#url.origin} is not JSON: is that a node of dchan?`, 200);
+    }
+  }
+
+  error(message, status) {
+    // The error page of a proxy may repeat the request.
+    return new this.#Failure(message.replaceAll(this.#token, "[token]"), { status });
+  }
+}
+
+// Returns a push or a publish that adds nothing if it is sent again.
+function repeatableRequest(path, value, key, options) {
+  const request = new ApiRequest(PushError, path, value, options);
+  const { parameters, headers } = request;
+
+  // The follow-up of a batch is safe to repeat by itself. So is a job with an id, while that is remembered.
+  if (!parameters.has("after-batch") && !parameters.has("remember")) parameters.set("remember", REMEMBER);
+  if (isSet(key) || !parameters.has("id")) headers["Idempotency-Key"] = isSet(key) ? headerValue(key) : randomUUID();
+  return request;
+}
+
+async function sendWithRetries(request, action) {
+  let wasRepeated = false;
+  for (const pause of PAUSES) {
+    try {
+      return { reply: await request.reply(TIMEOUT), wasRepeated };
+    } catch (error) {
+      if (!mayPass(error)) throw error;
+      console.error(`${action} is tried again in ${pause} s: ${error.message}`);
+      await sleep(pause * 1000);
+      wasRepeated = true;
+    }
+  }
+
+  return { reply: await request.reply(TIMEOUT), wasRepeated };
+}
+
+// Returns whether another attempt may succeed.
+function mayPass(error) {
+  if (!(error instanceof PushError)) return false;
+  return error.status === undefined || error.status >= 500 || [408, 429].includes(error.status);
+}
+
+// Yields the name and the data of each server-sent event. An event that is cut off lacks its empty line.
+async function* eventsOf(chunks) {
+  let event = { name: "message", data: "" };
+  for await (const line of linesOf(chunks)) {
+    if (line.startsWith("event:")) {
+      event.name = line.slice("event:".length).trim();
+    } else if (line.startsWith("data:")) {
+      event.data += line.slice("data:".length);
+    } else if (line === "" || line === "\r") {
+      if (event.data) yield event;
+      event = { name: "message", data: "" };
+    }
+  }
+}
+
+// Returns a character for each byte of the key in UTF-8, because Node sends headers as Latin-1.
+function headerValue(key) {
+  const bytes = Buffer.from(textOf("the key", key)).toString("latin1");
+  const value = bytes.replace(/^[\t\n\r ]+|[\t\n\r ]+$/g, "");
+
+  if (/[^\t -~\x80-\xff]/.test(value)) {
+    throw new PushError("the key has a line break or another control character, which HTTP cannot carry");
+  }
+  return value;
+}
+
+// Refuses a value that has the same text as different ones, because their jobs would be taken for duplicates.
+function textOf(name, value) {
+  const text = String(value);
+  if (text === "[object Object]") throw new TypeError(`${name} is an object: expected a text, or for headers ["to=ann"]`);
+  if (!text.isWellFormed()) throw new TypeError(`${name} has half of a character, which UTF-8 cannot encode`);
+  return text;
+}
+
+// Returns an upper bound for a timeout of the API. The node parses all its forms, and allows an hour.
+function secondsOf(duration) {
+  const units = { "ms": 0.001, "s": 1, "": 1, "m": 60 };
+  const simple = /^(\d+(?:\.\d+)?)(ms|s|m|)$/.exec(duration);
+  return simple ? Math.min(simple[1] * units[simple[2]], 3600) : 3600;
+}
+
+function isSet(option) {
+  return option !== undefined && option !== null;
+}
+
+// Reading JSON
+
 // `readline` would also end a line at U+2028, which a string of JSON may contain.
-async function* linesOf(stream) {
+async function* linesOf(chunks) {
   let unfinished = "";
-  for await (const chunk of stream.setEncoding("utf8")) {
+  for await (const chunk of chunks) {
     const lines = chunk.split("\n");
     lines[0] = unfinished + lines[0];
     unfinished = lines.pop();
@@ -129,81 +601,12 @@ async function* linesOf(stream) {
 }
 
 // JSON.parse rounds integers above 2^53, such as 64-bit ids. This turns them into strings.
-function parse(line) {
-  const stringOrNumber = /"[^"\\]*(?:\\.[^"\\]*)*"|-?\d[\d.e+-]*/gi;
-  const isRounded = (token) => /^-?\d+$/.test(token) && !Number.isSafeInteger(Number(token));
-  return JSON.parse(line.replace(stringOrNumber, (token) => (isRounded(token) ? `"${token}"` : token)));
-}
+function parse(text) {
+  // A reviver is slow, and such an integer has at least 16 digits. The digits of an id are within a string.
+  if (!/(?:^|[\s:,[-])\d{16}/.test(text)) return JSON.parse(text);
 
-function jobOf(task, signal) {
-  return {
-    value: task.job,
-    id: task.id,
-    attempt: task.attempt,
-    idempotencyKey: task.idempotency_key,
-    topic: task.topic,
-    headers: task.headers,
-    signal,
-  };
-}
-
-// Calls the handler, and returns the line for dchan.
-async function attempt(handler, job) {
-  const answer = (outcome, details) => JSON.stringify({ id: job.id, outcome, ...details });
-
-  try {
-    const result = await handler(job);
-    if (types.isGeneratorObject(result)) throw new TypeError("the handler must not be a generator, because nothing would run it");
-    if (job.signal.aborted) return answer("fail", { reason: "the handler may have left it unfinished" });
-
-    const isCall = job.idempotencyKey === undefined;
-    return answer("done", isCall ? { answer: result } : {});
-  } catch (error) {
-    if (error instanceof Refuse) return answer("refuse", { reason: error.message });
-    if (error instanceof Snooze) return answer("snooze", { seconds: error.seconds });
-
-    console.error(`attempt ${job.attempt} of job ${job.id}:`, error);
-    return answer("fail", { reason: error instanceof Error ? String(error) : inspect(error) });
-  }
-}
-
-function pushRequest(queue, value, key, options) {
-  const { DCHAN_URL: base, DCHAN_PUSH_TOKEN: token } = process.env;
-  if (!base || !token) {
-    throw new PushError("a push needs DCHAN_URL and DCHAN_PUSH_TOKEN: the address and the token of a node with --http");
-  }
-
-  const url = new URL(`${base.replace(/\/$/, "")}/queues/${encodeURIComponent(queue)}/jobs`);
-  const parameters = url.searchParams;
-  for (const [name, option] of Object.entries(options)) {
-    const dashed = name.replace(/[A-Z]/g, (letter) => `-${letter.toLowerCase()}`);
-    for (const item of [option ?? []].flat()) parameters.append(dashed, item);
-  }
-
-  const headers = new Headers({ "Authorization": `Bearer ${token}`, "Content-Type": "application/json" });
-  // The follow-up of a batch is safe to repeat by itself. So is a job with an id, while that is remembered.
-  if (!parameters.has("after-batch") && !parameters.has("remember")) parameters.set("remember", REMEMBER);
-  if (key !== undefined || !parameters.has("id")) headers.set("Idempotency-Key", key ?? randomUUID());
-
-  return { url, headers, body: JSON.stringify(value) };
-}
-
-async function send({ url, headers, body }) {
-  let response;
-  let text;
-  try {
-    response = await fetch(url, { method: "POST", headers, body, signal: AbortSignal.timeout(TIMEOUT * 1000) });
-    text = await response.text();
-  } catch (cause) {
-    throw new PushError(`no response from ${url.host}: ${cause.cause ?? cause}`, { cause });
-  }
-
-  if (!response.ok) throw new PushError(`status ${response.status}: ${text.trim()}`, { status: response.status });
-  return JSON.parse(text).id;
-}
-
-// Returns whether another attempt may succeed.
-function mayPass(error) {
-  if (!(error instanceof PushError)) return false;
-  return error.status === undefined || error.status >= 500 || [408, 429].includes(error.status);
+  return JSON.parse(text, (_key, value, { source }) => {
+    const isRounded = typeof value === "number" && !Number.isSafeInteger(value) && /^-?\d+$/.test(source);
+    return isRounded ? source : value;
+  });
 }
