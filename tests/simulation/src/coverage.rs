@@ -3,16 +3,16 @@
 
 use std::{collections::BTreeMap, fmt};
 
-use dchan::{CallError, JobStatus, ReceiptError};
+use dchan::{CallError, ItemError, JobStatus, ReceiptError};
 
 use dchan_jobs::internal::Fate;
 
 use crate::{
     history::{
         Admitted, Answer, BatchEvent, CallMode, Change, Claim, Disposal, Effect, End, Ending,
-        Entry, Event, Offer, OutboxEvent, Outcome, PushResult, ReceiverOptions, RefreshEvent,
-        SenderOptions, SingletonEvent, StreamEnd, SubjectEvent, TaskEnding, TaskEvent, Tick,
-        TopicEvent,
+        Entry, Event, HandlerEnd, Offer, OutboxEvent, Outcome, PrivateEnd, PushResult,
+        ReceiverOptions, RefreshEvent, SenderOptions, SingletonEvent, StreamEvent, SubjectEvent,
+        TaskEnding, TaskEvent, Tick, TopicEvent,
     },
     plan::FaultKind,
 };
@@ -145,6 +145,7 @@ goals! {
     "call: answered": Event::Answered(_, Ok(_)),
     "call: to all": Event::Offered(_, _, Offer::Call { mode: CallMode::All, .. }),
     "call: to a majority": Event::Offered(_, _, Offer::Call { mode: CallMode::Majority, .. }),
+    "call: read from a majority": Event::Offered(_, _, Offer::Call { mode: CallMode::Read, .. }),
     "call: majority reached": Event::Gathered(_, quorum) if quorum.is_reached,
     "call: errors make no majority": Event::Gathered(_, quorum) if !quorum.counts_errors && quorum.errors > 0,
     "call: timed out": Event::Answered(_, Err(CallError::TimedOut { .. })),
@@ -153,8 +154,23 @@ goals! {
     "call: panicked": Event::Answered(_, Err(CallError::Panicked)),
     "call: wrong request": Event::Answered(_, Err(CallError::WrongRequest)),
     "call: handler cancelled": Event::Settled(_, _, Outcome::Cancelled),
-    "private channel: complete": Event::StreamEnded(_, StreamEnd::Complete),
-    "private channel: sender lost": Event::StreamEnded(_, StreamEnd::SenderLost),
+    "stream: whole": Event::Stream(StreamEvent::Over(_, _, Ok(()))),
+    "stream: item in parts": Event::Stream(StreamEvent::Got(_, content)) if content.len > 70_000,
+    "stream: caller left": Event::Stream(StreamEvent::Sent(_, Err(ItemError::CallerLeft))),
+    "stream: handler cancelled": Event::Stream(StreamEvent::Finished(_, HandlerEnd::Dropped)),
+    "stream: busy": Event::Stream(StreamEvent::Over(_, _, Err(CallError::Busy { .. }))),
+    "stream: failed": Event::Stream(StreamEvent::Over(_, _, Err(CallError::HandlerFailed { .. }))),
+    "stream: panicked": Event::Stream(StreamEvent::Over(_, _, Err(CallError::Panicked))),
+    "stream: stalled": Event::Stream(StreamEvent::Over(_, _, Err(CallError::ItemTimedOut { .. }))),
+    "stream: unread": Event::Stream(StreamEvent::Over(_, _, Err(CallError::Unread { .. }))),
+    "stream: item too large": Event::Stream(StreamEvent::Over(_, _, Err(CallError::AnswerTooLarge { .. }))),
+    "stream: item of another type": Event::Stream(StreamEvent::Over(_, _, Err(CallError::WrongAnswer { .. }))),
+    "stream: server lost": Event::Stream(StreamEvent::Over(_, _, Err(CallError::ServerLost))),
+    "stream: server stopped": Event::Stream(StreamEvent::Over(_, _, Err(CallError::ServerStopped))),
+    "stream: retried": Event::Stream(StreamEvent::Began { is_retry: true, .. }),
+    "private channel: complete": Event::PrivateEnded(_, PrivateEnd::Complete),
+    "private channel: sender lost": Event::PrivateEnded(_, PrivateEnd::SenderLost),
+    "private channel: writer panicked": Event::PrivateEnded(_, PrivateEnd::Panicked),
     "overview: holds-up": Event::TroubleShown("holds-up"),
     "overview: unreadable": Event::TroubleShown("unreadable"),
     "founders: changed": Event::Operated("changed", _),

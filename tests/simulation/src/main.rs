@@ -11,7 +11,7 @@ use std::{
 use clap::{Parser, value_parser};
 use dchan_simulation::{
     Report, intervene, migrate, misbehave, operate, record_log, replicate, restore, simulate,
-    stress, sweep, take_turns,
+    stream, stress, sweep, take_turns,
 };
 use jiff::fmt::friendly::SpanParser;
 use tokio::time::Instant;
@@ -75,6 +75,9 @@ struct Args {
     /// Run only the scenario of a node that moves the jobs of a local queue
     #[arg(long, group = "scenario")]
     moves: bool,
+    /// Run only the scenario of streams, calls and private channels
+    #[arg(long, group = "scenario")]
+    streams: bool,
     /// Print how often each feature, fault and rare outcome was reached
     #[arg(long)]
     coverage: bool,
@@ -91,6 +94,7 @@ impl Args {
             Self { incidents: true, .. } => intervene,
             Self { light_senders: true, .. } => take_turns,
             Self { moves: true, .. } => migrate,
+            Self { streams: true, .. } => stream,
             _ => simulate,
         }
     }

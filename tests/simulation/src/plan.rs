@@ -57,7 +57,7 @@ switches! {
         /// The program retries and discards jobs, and deletes queues.
         QueueChanges,
         Calls,
-        Streams,
+        PrivateChannels,
         Subscriptions,
         /// Ends use the previous version of the message type.
         ChangedTypes,
@@ -155,6 +155,9 @@ pub(crate) struct Plan {
     pub(crate) has_topics: bool,
     pub(crate) has_batches: bool,
     pub(crate) has_subjects: bool,
+    /// The program has streams. Its calls also pick the least busy server and read from quorums, and the writers of its
+    /// private channels panic.
+    pub(crate) has_streams: bool,
     /// The machine whose disk begins with a local queue.
     pub(crate) mover: Option<usize>,
     /// Every second machine declares that it is behind a proxy, so nobody takes its closed port for a kill.
@@ -313,6 +316,8 @@ pub(crate) enum Focus {
     Move,
     /// Replicated queues survive whatever happens to the founders. The program uses little else.
     Replicated,
+    /// Streams end truthfully. The program has only these, calls and private channels, and the disks have no faults.
+    Streams,
     /// No command and no old setting destroys or splits the cluster. The [`operator`](crate::operator) replaces the
     /// program and the faults.
     Operator,
@@ -464,6 +469,7 @@ impl Plan {
             has_topics: false,
             has_batches: false,
             has_subjects: clock == Clock::Real,
+            has_streams: clock == Clock::Real,
             mover: None,
             has_proxies: false,
             leader_lease: LeaderLease::OwnTimes,
@@ -521,6 +527,7 @@ impl Plan {
             }
             Focus::Move => self.focus_on_move(),
             Focus::Replicated => {}
+            Focus::Streams => self.focus_on_streams(),
             Focus::Application(application) => self.focus_on_application(application),
             Focus::LightSenders => self.focus_on_light_senders(),
             Focus::Restores => {
@@ -656,6 +663,25 @@ impl Plan {
         self.fault_gap = pick(&[300, 1000]);
     }
 
+    fn focus_on_streams(&mut self) {
+        use FaultKind::*;
+        use Feature::*;
+        self.has_streams = true;
+        self.channels.clear();
+        self.features.retain(|it| {
+            matches!(it, Calls | PrivateChannels | ChangedTypes | LargeMessages | LowLimits)
+        });
+
+        // Most promises about time hold only without faults, and those about a deploy only without others.
+        let all = [Kill, Shutdown, Freeze, PowerLoss, Partition, OneWay, HalfOpen, Cut, Flaky];
+        self.faults = match fastrand::u8(..8) {
+            0..2 => Vec::new(),
+            2 => vec![Shutdown],
+            3 => vec![pick(&all)],
+            _ => all.into_iter().filter(|_| chance(0.5)).collect(),
+        };
+    }
+
     fn focus_on_application(&mut self, application: Application) {
         self.founders = 3;
         let mut client = self.founders;
@@ -711,9 +737,14 @@ impl Plan {
         self.has(feature) && chance(probability)
     }
 
-    /// Returns a random pause of up to `millis`. Real time is precious, so its pauses are much shorter.
+    /// Returns a random pause of up to `millis`.
     pub(crate) fn up_to(&self, millis: u64) -> Duration {
-        let time = Duration::from_millis(fastrand::u64(0..=millis));
+        self.scaled(fastrand::u64(0..=millis))
+    }
+
+    /// Returns a time of `millis`. Real time is precious, so its times are much shorter.
+    pub(crate) fn scaled(&self, millis: u64) -> Duration {
+        let time = Duration::from_millis(millis);
         if self.clock == Clock::Real { time / 40 } else { time }
     }
 

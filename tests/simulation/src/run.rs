@@ -30,6 +30,8 @@ const HANG_TIMEOUT: Duration = Duration::from_secs(300);
 /// From this seed on, plans without a focus have subjects, and two of three plans have the short lease. Lower seeds
 /// have neither.
 const FIRST_LATER_SEED: u64 = 2000;
+/// From this seed on, two of five plans without a focus have streams.
+const FIRST_STREAM_SEED: u64 = 3000;
 const STRESS_THREADS: usize = 4;
 const STACK_BYTES: usize = 16 << 20;
 
@@ -72,6 +74,11 @@ pub fn migrate(seed: u64) -> Report {
     in_virtual_time(seed, Some(Focus::Move))
 }
 
+/// Like [`simulate`], but the run always has streams, and little else.
+pub fn stream(seed: u64) -> Report {
+    in_virtual_time(seed, Some(Focus::Streams))
+}
+
 /// Like [`simulate`], but the run is always that of founders that are started from copies of their volumes.
 pub fn restore(seed: u64) -> Report {
     in_virtual_time(seed, Some(Focus::Restores))
@@ -100,7 +107,9 @@ fn in_virtual_time(seed: u64, focus: Option<Focus>) -> Report {
         let world = runtime.block_on(async {
             let mut plan = Plan::draw(Clock::Virtual, focus);
             plan.has_subjects = seed >= FIRST_LATER_SEED && plan.focus.is_none();
-            plan.has_proxies = plan.has_subjects && seed % 4 == 3;
+            plan.has_streams |=
+                seed >= FIRST_STREAM_SEED && matches!(seed % 5, 0 | 2) && plan.focus.is_none();
+            plan.has_proxies = (plan.has_subjects || plan.has_streams) && seed % 4 == 3;
             if seed >= FIRST_LATER_SEED {
                 let leases = [LeaderLease::OwnTimes, LeaderLease::Short, LeaderLease::Mixed];
                 plan.leader_lease = leases[(seed % 3) as usize];

@@ -5,8 +5,8 @@ use std::{fmt, time::Duration};
 use dchan::{CallError, JobCounts, JobId, JobStatus, NodeId, Pick, ReceiptError};
 
 use super::{
-    BatchEvent, Claim, OutboxEvent, RefreshEvent, Reply, SingletonEvent, SubjectEvent, TaskEvent,
-    TopicEvent,
+    BatchEvent, Claim, OutboxEvent, RefreshEvent, Reply, SingletonEvent, StreamEvent, SubjectEvent,
+    TaskEvent, TopicEvent,
 };
 use crate::plan::FaultKind;
 
@@ -132,12 +132,13 @@ pub(crate) enum Event {
     OverloadDiscarding(JobId),
     OverloadDiscarded(JobId),
 
-    // Calls and private channels.
+    // Calls, streams and private channels.
     Answered(MessageId, Result<Content, CallError>),
     /// A call to a majority has returned.
     Gathered(MessageId, Quorum),
+    Stream(StreamEvent),
     /// A private channel has ended, which began at the given time.
-    StreamEnded(Duration, StreamEnd),
+    PrivateEnded(Duration, PrivateEnd),
     /// A subscriber that began to open its receiver at the given time has got the broadcast that it asked for, or not.
     Subscribed(Duration, Result<bool, CallError>),
     /// An import of so many rows, which began at the given time, has ended with these. `None` after an error or a timeout.
@@ -371,11 +372,13 @@ pub(crate) enum CallMode {
     Hedged,
     All,
     Majority,
+    /// A call to a majority that cancels the remaining requests.
+    Read,
 }
 
 impl CallMode {
     pub(crate) fn is_to_all(self) -> bool {
-        matches!(self, Self::All | Self::Majority)
+        matches!(self, Self::All | Self::Majority | Self::Read)
     }
 }
 
@@ -443,11 +446,13 @@ pub(crate) enum Admitted {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum StreamEnd {
+pub(crate) enum PrivateEnd {
     Complete,
-    /// `recv` returned `None` before the last item.
+    /// `recv` returned `None` before the last item, or although the writer has panicked.
     Short,
     SenderLost,
+    /// The sender was reported as lost after all that its writer had sent before a panic.
+    Panicked,
     Abandoned,
 }
 

@@ -5,6 +5,7 @@ mod claim;
 mod event;
 mod outbox;
 mod refresh;
+mod stream;
 mod subject;
 mod task;
 mod topic;
@@ -19,7 +20,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 pub(crate) use self::{
-    batch::*, claim::*, event::*, outbox::*, refresh::*, subject::*, task::*, topic::*,
+    batch::*, claim::*, event::*, outbox::*, refresh::*, stream::*, subject::*, task::*, topic::*,
 };
 
 /// Collects the entries of a run.

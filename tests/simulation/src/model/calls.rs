@@ -1,6 +1,7 @@
 //! A call runs at most as often as it allows, ends by its timeout, and fails only for the cause that its error names. A
-//! private channel ends properly unless a process is lost. Each server begins the calls to all in order. A majority
-//! leaves out no server, and counts no `Err` (`docs/calls.md`).
+//! private channel ends with `None` only if it is whole, and with an error only after a panic or a fault. Each server
+//! begins the calls to all in order. A majority counts no `Err`, and leaves out no server unless it is a read, which
+//! cancels the rest (`docs/calls.md`).
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -13,15 +14,13 @@ use super::{
     Run, Verdict,
     facts::{Handout, Message, OpenEnd},
     require,
-    timeline::TRANSIT,
+    timeline::{TIMER_SLACK, TRANSIT},
 };
 use crate::{
-    history::{CallMode, End, EndId, Entry, Event, Kind, Offer, Outcome, Quorum, StreamEnd},
+    history::{CallMode, End, EndId, Entry, Event, Kind, Offer, Outcome, PrivateEnd, Quorum},
     plan::{FaultKind, MAX_MESSAGE_BYTES},
 };
 
-/// How late a timeout may fire.
-const TIMER_SLACK: Duration = Duration::from_millis(10);
 /// More than the memory that a waiting request takes besides its content, in bytes.
 const REQUEST_OVERHEAD: usize = 2048;
 /// Longer than the timeout of any call of the program.
@@ -53,14 +52,11 @@ pub(super) fn check(run: &Run<'_>) -> Verdict {
             }
             Event::Gathered(id, quorum) => {
                 require!(is_true(*quorum), "the call {id:?} ends with {quorum:?}");
+                rest_of_read(run, &run.facts.messages[id], *at)?;
             }
-            Event::StreamEnded(began, end @ (StreamEnd::Short | StreamEnd::SenderLost)) => {
-                let has_cause = match end {
-                    StreamEnd::Short => {
-                        run.timeline.has_fault(FaultKind::Shutdown, None, *began..*at)
-                    }
-                    _ => run.timeline.is_timed() && !run.timeline.is_calm(*began..*at),
-                };
+            Event::PrivateEnded(began, end @ (PrivateEnd::Short | PrivateEnd::SenderLost)) => {
+                let has_fault = run.timeline.is_timed() && !run.timeline.is_calm(*began..*at);
+                let has_cause = *end == PrivateEnd::SenderLost && has_fault;
                 require!(has_cause, "a private channel of {process:?} ends as {end:?} at {at:?}");
             }
             _ => {}
@@ -74,6 +70,24 @@ fn is_true(quorum: Quorum) -> bool {
     let Quorum { out_of, counts_errors, successes, errors, is_reached } = quorum;
     let counted = if counts_errors { errors } else { successes };
     is_reached == (counted > out_of / 2)
+}
+
+/// Checks that no handler outlasts a read whose quorum was decided at this time.
+fn rest_of_read(run: &Run<'_>, request: &Message<'_>, decided: Duration) -> Verdict {
+    if !matches!(request.offer, Offer::Call { mode: CallMode::Read, .. }) {
+        return Ok(());
+    }
+
+    for handout in request.handouts.iter().filter(|handout| handout.ended.is_some()) {
+        let deadline = decided.max(handout.began.at) + TRANSIT / 4 + run.plan.transfer_time();
+        require!(
+            handout.ended_at() <= deadline || !run.timeline.is_calm(request.offered.at..deadline),
+            "the read {:?} does not cancel its handler on {:?}",
+            request.id,
+            handout.end
+        );
+    }
+    Ok(())
 }
 
 /// Checks that a server begins each client's calls to all in order, and without gaps.
@@ -142,7 +156,7 @@ fn runs(request: &Message<'_>, mode: CallMode) -> Verdict {
         CallMode::Once | CallMode::ToCompletion => 1,
         CallMode::Idempotent => 3,
         CallMode::Hedged => 6,
-        CallMode::All | CallMode::Majority => {
+        CallMode::All | CallMode::Majority | CallMode::Read => {
             request.handouts.iter().map(|one| one.process).collect::<BTreeSet<_>>().len()
         }
     };

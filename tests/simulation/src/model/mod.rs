@@ -25,6 +25,7 @@ mod replicated;
 mod restore;
 mod shutdowns;
 mod singleton;
+mod streams;
 mod subjects;
 mod tasks;
 mod timeline;
@@ -73,6 +74,7 @@ const PROMISES: &[Promise] = &[
     ("a run after every push", refreshes::check),
     ("long jobs", long_jobs::check),
     ("calls", calls::check),
+    ("streams", streams::check),
     ("memory within its limits", memory::check),
     ("failover in time", delays::check),
 ];

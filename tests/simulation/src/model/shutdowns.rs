@@ -66,7 +66,7 @@ fn report(run: &Run<'_>, process: ProcessId, line: usize, lost: u64, reported: u
 
     // The ledger leaves out private channels.
     require!(
-        reported + known <= lost || run.plan.has(Feature::Streams),
+        reported + known <= lost || run.plan.has(Feature::PrivateChannels),
         "{process:?} reports {reported} of {lost} lost messages, of which {known} were known"
     );
     Ok(())

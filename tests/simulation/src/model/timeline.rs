@@ -12,6 +12,8 @@ use crate::{
 pub(super) const RECOVERY: Duration = Duration::from_secs(3);
 /// How long an acknowledgement or a change of the view may take to arrive if no fault interferes.
 pub(super) const TRANSIT: Duration = Duration::from_secs(1);
+/// How late a timeout may fire.
+pub(super) const TIMER_SLACK: Duration = Duration::from_millis(10);
 pub(super) const FOREVER: Duration = Duration::from_secs(1 << 40);
 
 type Period = Range<Duration>;

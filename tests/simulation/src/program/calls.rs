@@ -2,7 +2,7 @@
 
 use std::{future::pending, panic::resume_unwind, time::Duration};
 
-use dchan::{CallContext, Client, Headers, Server};
+use dchan::{CallContext, Client, Headers, Pick, Server};
 use futures::StreamExt;
 use tokio::time::{sleep, sleep_until, timeout};
 
@@ -100,7 +100,11 @@ async fn handle<T: Message>(app: App, server: EndId, request: T) -> Echo<T> {
 }
 
 async fn session<T: Message>(app: App) -> Option<()> {
-    let client = app.expect("opening a client", app.node.client::<T, Echo<T>>(SERVICE).await)?;
+    let mut open = app.node.client::<T, Echo<T>>(SERVICE);
+    if app.plan().has_streams && chance(0.4) {
+        open = open.pick(Pick::LeastBusy);
+    }
+    let client = app.expect("opening a client", open.await)?;
     let id = app.opened(SERVICE, End::Client);
     for _ in 0..fastrand::u8(1..16) {
         let mut content = Content { has_header: false, ..app.draw_any_content::<T>() };
@@ -117,8 +121,12 @@ async fn session<T: Message>(app: App) -> Option<()> {
 }
 
 async fn call<T: Message>(app: App, end: EndId, client: Client<T, Echo<T>>, content: Content) {
-    use CallMode::{All, Hedged, Idempotent, Majority, Once, ToCompletion};
-    let mode = pick(&[Once, Once, ToCompletion, Idempotent, Hedged, All, Majority]);
+    use CallMode::{All, Hedged, Idempotent, Majority, Once, Read, ToCompletion};
+    let mode = if app.plan().has_streams && chance(0.15) {
+        Read
+    } else {
+        pick(&[Once, Once, ToCompletion, Idempotent, Hedged, All, Majority])
+    };
     let within = Duration::from_millis(pick(&[100, 1000, 4000]));
     app.record(Event::Offered(end, content, Offer::Call { within, mode }));
     let on_answer = |answer: Result<Echo<T>, _>| {
@@ -138,8 +146,12 @@ async fn call<T: Message>(app: App, end: EndId, client: Client<T, Echo<T>>, cont
             }
             return;
         }
-        Majority => {
+        Majority | Read => {
             let mut asked = client.call_all(T::new(content)).within(within);
+            if mode == Read {
+                asked = asked.cancel_rest();
+            }
+
             let counts_errors = chance(0.2);
             if counts_errors {
                 asked = asked.counting(Result::is_err);

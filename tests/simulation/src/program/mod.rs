@@ -15,6 +15,7 @@ mod monitor;
 mod moves;
 mod outbox;
 mod overload;
+mod private_channels;
 mod receivers;
 mod refreshes;
 mod replicated;
@@ -63,6 +64,7 @@ pub(crate) fn start(app: &App) {
         replicated::start(&channel);
     }
     calls::start(app);
+    private_channels::start(app);
     streams::start(app);
     subscriptions::start(app);
     subjects::start(app);
@@ -109,6 +111,7 @@ pub(crate) fn conclude(app: App) {
     refreshes::conclude(&app);
     claims::conclude(&app);
     moves::conclude(&app);
+    streams::conclude(&app);
     for channel in app.channels() {
         receivers::conclude(&channel);
         replicated::conclude(&channel);

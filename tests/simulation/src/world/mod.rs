@@ -52,6 +52,8 @@ pub(crate) struct World {
     pub(crate) batches: Mutex<BTreeMap<u64, Option<Arc<Process>>>>,
     /// The numbers of the stories whose queues may still exist.
     pub(crate) stories: Mutex<BTreeSet<u64>>,
+    /// The numbers of the streams for which a handler has begun.
+    pub(crate) begun_streams: Mutex<BTreeSet<u64>>,
     /// All leases of the singleton so far.
     pub(crate) leases: Mutex<Vec<Lease>>,
     /// A job of the local queue has been seen in the replicated one.
@@ -126,6 +128,7 @@ impl World {
             tasks: Mutex::default(),
             batches: Mutex::default(),
             stories: Mutex::default(),
+            begun_streams: Mutex::default(),
             leases: Mutex::default(),
             has_moved_jobs: AtomicBool::new(false),
             has_task_limits: AtomicBool::new(false),
