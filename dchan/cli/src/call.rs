@@ -1,5 +1,7 @@
 //! `dchan call`: sends a request to one server or to all, and prints the replies.
 
+mod stream;
+
 use std::time::Duration;
 
 use anyhow::anyhow;
@@ -42,31 +44,34 @@ impl<A: Into<Answer> + DeserializeOwned + Send + 'static> IntoAnswer for A {}
 /// Runs `dchan call`.
 pub(crate) async fn run(args: CallArgs, stop: Stop) -> Result<Exit, Failure> {
     let bytes = read_request(Format::new(args.json, false), &stop).await?;
-    if !args.json {
-        return run_as::<Answer>(args, Payload::Bytes(bytes), stop).await;
-    }
-
-    let request = Payload::json(&bytes, None)
+    let request = Payload::read(bytes, args.json, None)
         .map_err(|why| Failure::new(Exit::Usage, anyhow!("the request {}", Escaped(&why))))?;
-    if args.forms.text_forms {
-        return run_as::<WithTextForms<JsonAnswer>>(args, request, stop).await;
-    }
-    run_as::<JsonAnswer>(args, request, stop).await
-}
 
-/// Sends the request, and writes each answer, which comes as an `A`.
-async fn run_as<A: IntoAnswer>(
-    args: CallArgs,
-    request: Payload,
-    stop: Stop,
-) -> Result<Exit, Failure> {
     let Ok(started) = timeout(args.within, start(&args.node, &stop)).await else {
         let error = anyhow!("no cluster in {:?}; the request has not run", args.within);
         return Err(Failure::new(Exit::Start, error));
     };
     let node = started?;
 
-    let done = open_and_call::<A>(&node, &args, request, &stop).await;
+    let done = if args.stream {
+        stream::call(&node, &args, request, &stop).await
+    } else if !args.json {
+        open_and_call::<Answer>(&node, &args, request, &stop).await
+    } else if args.forms.text_forms {
+        open_and_call::<WithTextForms<JsonAnswer>>(&node, &args, request, &stop).await
+    } else {
+        open_and_call::<JsonAnswer>(&node, &args, request, &stop).await
+    };
+
+    // Nothing else would end the handler of a stream soon, because it has no deadline.
+    if done
+        .as_ref()
+        .is_err_and(|failure| args.stream || failure.exit == Exit::Interrupted)
+    {
+        // The dropped call sends a cancellation to its servers, which would be lost if the node stopped at once.
+        let _late = timeout(CANCEL_TIMEOUT, wait_until_settled(&node, &args.service)).await;
+    }
+
     // A failure is printed before the shutdown, which can take a while.
     let exit = done.unwrap_or_else(|failure| failure.report());
 
@@ -97,8 +102,7 @@ async fn read_request(format: Format, stop: &Stop) -> Result<Bytes, Failure> {
     }
 }
 
-/// Opens a client, and calls one server or all. If the call is interrupted, waits up to [`CANCEL_TIMEOUT`] until the
-/// servers have ended it.
+/// Opens a client, and calls one server or all. Each answer comes as an `A`.
 async fn open_and_call<A: IntoAnswer>(
     node: &Node,
     args: &CallArgs,
@@ -111,17 +115,11 @@ async fn open_and_call<A: IntoAnswer>(
         .await?
         .map_err(|error| Failure::new(Exit::Start, error))?;
 
-    let done = if args.all {
+    if args.all {
         call_all(node, &client, args, request, stop).await
     } else {
         call_one(&client, args, request, stop).await
-    };
-
-    if done.as_ref().is_err_and(|failure| failure.exit == Exit::Interrupted) {
-        // The dropped call sends a cancellation to its servers, which would be lost if the node stopped at once.
-        let _late = timeout(CANCEL_TIMEOUT, wait_until_settled(node, &args.service)).await;
     }
-    done
 }
 
 /// Waits until no server works on a request of this process any more.
@@ -178,8 +176,7 @@ async fn call_all<A: IntoAnswer>(
         return Err(call_failure(&CallError::NoServer { name: client.name().into() }));
     }
 
-    let end = if args.null { 0 } else { b'\n' };
-    let mut output = Output::new(Destination::Stdout { end });
+    let mut output = Output::new(Destination::Stdout { end: args.terminator() });
     let mut exit = Exit::Done;
     let mut pending = answers.servers();
     loop {
@@ -226,12 +223,15 @@ fn report_server_failure(node: &Node, server: NodeId, mut failure: Failure) -> E
 /// The bytes that a server has answered, or why there are none.
 fn bytes_of(answer: Result<impl IntoAnswer, CallError>) -> Result<Bytes, Failure> {
     let answer: Answer = answer.map_err(|error| call_failure(&error))?.into();
-    answer.map_err(|reason| {
-        // The reason has the stderr of a failed command. Its line breaks are kept, and other control characters are
-        // escaped, so that they cannot act on the terminal.
-        let lines: Vec<_> = reason.lines().map(|line| Escaped(line).to_string()).collect();
-        Failure::new(Exit::CallFailed, anyhow!(lines.join("\n")))
-    })
+    answer.map_err(|reason| handler_failure(&reason))
+}
+
+/// The failure to report for the error that a handler has returned.
+fn handler_failure(reason: &str) -> Failure {
+    // The reason has the stderr of a failed command. Its line breaks are kept, and other control characters are
+    // escaped, so that they cannot act on the terminal.
+    let lines: Vec<_> = reason.lines().map(|line| Escaped(line).to_string()).collect();
+    Failure::new(Exit::CallFailed, anyhow!(lines.join("\n")))
 }
 
 /// The failure to report for a call without an answer. It says whether the request may have run.
@@ -247,7 +247,16 @@ fn call_failure(error: &CallError) -> Failure {
     } else {
         "the request has not run"
     };
-    Failure::new(exit, anyhow!("{error}; {ran}"))
+
+    // The error's own advice is for Rust programs.
+    let what = match error {
+        CallError::WrongKind { is_stream: true } => "the server answers with a stream: add --stream".into(),
+        CallError::WrongKind { is_stream: false } => {
+            "the server does not answer with a stream: remove --stream, or give it to `dchan serve` too".into()
+        }
+        _ => error.to_string(),
+    };
+    Failure::new(exit, anyhow!("{what}; {ran}"))
 }
 
 /// The address of a node, or its id if the membership view no longer has the node.

@@ -20,6 +20,8 @@ mod import;
 mod inlet;
 mod input;
 mod input_counts;
+#[cfg(unix)]
+mod item_buffer;
 mod job_line;
 mod job_view;
 mod jobs;

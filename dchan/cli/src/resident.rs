@@ -1,12 +1,13 @@
 //! `--keep-running`: one *resident* command handles many jobs or calls, and exchanges a line of JSON for each.
 //!
-//! A *task* is a job or a call. [`Resident`] submits tasks to the [`Supervisor`], which owns the command's process and
+//! A *task* is a job or a call, which may be a stream. [`Resident`] submits tasks to the [`Supervisor`], which owns the command's process and
 //! starts it again if it ends. A task is *settled* when its submitter has been sent an [`Outcome`].
 //!
 //! The worker or server is open only while the command is *up*, which the module [`probation`] decides.
 
 mod child;
 mod multiline;
+mod open_stream;
 mod open_tasks;
 mod probation;
 mod protocol;
@@ -25,9 +26,13 @@ use tokio::sync::{
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-use self::supervisor::Supervisor;
+use self::{
+    open_stream::{FIRST_CREDIT, OpenStream},
+    supervisor::Supervisor,
+};
 use crate::{
     exit::{Exit, Failure},
+    item_buffer::ItemWriter,
     node::wait_until_broken,
     stop::Stop,
     subprocess::{JobRunner, Outcome},
@@ -51,11 +56,13 @@ pub(crate) enum Origin {
     Channel(Namespace),
     /// The tasks are the calls of this service.
     Service(Namespace),
+    /// The tasks are the calls of this service, each of which is a stream.
+    Streams(Namespace),
 }
 
 impl Origin {
     fn is_service(&self) -> bool {
-        matches!(self, Self::Service(_))
+        matches!(self, Self::Service(_) | Self::Streams(_))
     }
 }
 
@@ -74,6 +81,8 @@ struct Task {
     id: JobId,
     /// The line for the command's stdin. Empty once a job is handed to a process.
     line: Bytes,
+    /// Only a stream has this.
+    stream: Option<OpenStream>,
     /// Gets the reason if the task is cancelled.
     cancelled: oneshot::Receiver<String>,
     outcome: oneshot::Sender<Outcome>,
@@ -181,7 +190,21 @@ impl Resident {
     pub(crate) async fn submit_call(&self, headers: &Headers, request: &[u8]) -> Submitted {
         let id = JobId(environment::unique_id());
         let line = protocol::job_line(id, 1, None, None, headers, request);
-        self.submit(id, line).await
+        self.submit(id, line, None).await
+    }
+
+    /// Submits the request of a stream, which is JSON. Its items go to `items`, also as JSON.
+    pub(crate) async fn submit_stream(
+        &self,
+        headers: &Headers,
+        request: &[u8],
+        items: ItemWriter,
+    ) -> Submitted {
+        let id = JobId(environment::unique_id());
+        // The first credit stays with the request, so that the next process gets both if this one reads neither.
+        let lines =
+            [protocol::stream_line(id, headers, request), protocol::credit_line(id, FIRST_CREDIT)];
+        self.submit(id, lines.concat().into(), Some(OpenStream::new(items))).await
     }
 
     /// Submits the job of a worker, which may have been published to a `topic`. The command gets the jobs in the order
@@ -190,14 +213,14 @@ impl Resident {
         let key = Job::idempotency_key(job);
         let line =
             protocol::job_line(job.id(), job.attempt(), Some(key), topic, job.headers(), job);
-        self.submit(job.id(), line).await
+        self.submit(job.id(), line, None).await
     }
 
     /// Passes the line of a task to the supervisor.
-    async fn submit(&self, id: JobId, line: Bytes) -> Submitted {
+    async fn submit(&self, id: JobId, line: Bytes, stream: Option<OpenStream>) -> Submitted {
         let (cancel_sender, cancel_receiver) = oneshot::channel();
         let (outcome_sender, outcome_receiver) = oneshot::channel();
-        let task = Task { id, line, cancelled: cancel_receiver, outcome: outcome_sender };
+        let task = Task { id, line, stream, cancelled: cancel_receiver, outcome: outcome_sender };
         if let Err(SendError(task)) = self.tasks.send(task).await {
             task.settle(Outcome::Unread);
         }

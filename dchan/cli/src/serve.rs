@@ -1,4 +1,4 @@
-//! `dchan serve`: runs a command for each call, and replies with its output.
+//! `dchan serve`: runs a command for each call, and replies with its output, or streams that line by line.
 //!
 //! The *command* is the user's program. It is started once for each call or, with `--keep-running`, is *resident*: one
 //! process gets all calls as lines of JSON. The *watchdog* is a second process, which terminates the commands if this
@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use dchan::{CallContext, Headers, Namespace, Node, Server};
+use dchan::{CallContext, Headers, ItemError, Items, Namespace, Node, Server};
 use dchan_core::internal::counted;
 use dchan_report::internal::Text;
 use tokio::sync::{Semaphore, mpsc, oneshot};
@@ -17,18 +17,20 @@ use crate::{
     args::ServeArgs,
     escape::Escaped,
     exit::{Exit, Failure},
+    item_buffer::{ItemReader, ItemWriter, item_buffer},
     log::{TARGET, warn_limited},
     node::{not_ready, shut_down, start_with_http, wait_until_broken},
     payload::Payload,
     resident::{Origin, Resident},
     service::largest_payload,
     stop::Stop,
-    subprocess::{JobCommand, JobRunner, Outcome, Watchdog},
+    subprocess::{JobCommand, JobRunner, Outcome, STREAM, Watchdog},
     turns::{Turn, Turns},
     wait_report::report_while_waiting,
 };
 
 /// The reply to a call: the command's stdout, or the JSON `answer` of a resident command. An error says why there is none.
+/// That of a stream only tells whether it is whole.
 type Answer = Result<Payload, String>;
 
 /// Runs `dchan serve`.
@@ -36,7 +38,12 @@ pub(crate) async fn run(args: ServeArgs, stop: Stop) -> Result<Exit, Failure> {
     let command = JobCommand::new(args.command.clone())?;
     let runner = Arc::new(JobRunner::new(command, Watchdog::start()?, args.time_limit));
     let resident = if args.keep_running {
-        let origin = Origin::Service(args.service.clone());
+        let name = args.service.clone();
+        let origin = if args.stream {
+            Origin::Streams(name)
+        } else {
+            Origin::Service(name)
+        };
         Some(Resident::start(runner.clone(), origin, args.at_once, &stop)?)
     } else {
         None
@@ -91,8 +98,12 @@ async fn serve(
         failure = follow_command(node, args, &service, &mut server) => Err(failure),
     };
 
+    // A stream has no time limit, so it might keep this process for ever. The node's shutdown gives each some seconds.
+    let stops_node_first = args.stream;
     let finishing = async {
-        if let Some(server) = server {
+        if stops_node_first {
+            shut_down(node.clone()).await;
+        } else if let Some(server) = server {
             server.close().await;
         }
         // Closing the server waits only for the calls. A command whose caller has left may still be ending.
@@ -110,7 +121,7 @@ async fn serve(
     tokio::select! {
         () = finishing => done,
         // A broken node cannot deliver the answers to their callers.
-        failure = wait_until_broken(node) => Err(failure),
+        failure = wait_until_broken(node), if !stops_node_first => Err(failure),
     }
 }
 
@@ -123,8 +134,17 @@ async fn open_server(
     Resident::wait_until_up(service.resident.as_ref(), node).await?;
 
     let service = service.clone();
-    let handler = move |request: Text| service.clone().answer(request);
-    let opening = node.serve(args.service.as_str(), handler).at_once(args.at_once as usize);
+    let name = args.service.as_str();
+    let at_once = args.at_once as usize;
+    let opening = async {
+        if args.stream {
+            let handler = move |request: Text, items| service.clone().stream(request, items);
+            node.serve_stream(name, handler).at_once(at_once).await
+        } else {
+            let handler = move |request: Text| service.clone().answer(request, None);
+            node.serve(name, handler).at_once(at_once).await
+        }
+    };
     // Without a quorum, this waits until there is one.
     let opening =
         report_while_waiting(opening, || not_ready(node, "the server cannot be opened yet"));
@@ -170,25 +190,48 @@ struct CommandService {
 }
 
 impl CommandService {
-    /// Handles a call. If the future is dropped because the caller has given up, the command is ended.
-    fn answer(self: Arc<Self>, request: Text) -> impl Future<Output = Answer> {
+    /// Handles a stream, which is whole only if the command succeeds. If the future is dropped, the command is ended.
+    fn stream(
+        self: Arc<Self>,
+        request: Text,
+        items: Items<Payload>,
+    ) -> impl Future<Output = Result<(), String>> {
+        let is_json = self.resident.is_some();
+        let (writer, reader) = item_buffer();
+        let answer = self.answer(request, Some(writer));
+
+        async move {
+            send_items(reader, is_json, &items).await?;
+            answer.await.map(drop)
+        }
+    }
+
+    /// Handles a call, which is a stream if it has `items`. If the future is dropped because the caller has given up,
+    /// the command is ended.
+    fn answer(
+        self: Arc<Self>,
+        request: Text,
+        items: Option<ItemWriter>,
+    ) -> impl Future<Output = Answer> {
         // The server calls this function in order, but polls the futures in any order.
         let turn = self.turns.next();
         let (reply, answer) = oneshot::channel();
         let headers = trace_headers();
 
         // The command has a task of its own, which can still terminate it after this future is dropped.
-        self.running.spawn(self.clone().run_command(turn, request, headers, reply));
+        self.running
+            .spawn(self.clone().run_command(turn, request, headers, items, reply));
         async { answer.await.unwrap_or_else(|_| Err("the server has lost the command".into())) }
     }
 
     /// Answers a call: runs the program that `dchan serve` was given, with `request` as its input, and sends its output
-    /// to `reply`. First waits for its turn and a free slot.
+    /// to `reply`, or to `items`. First waits for its turn and a free slot.
     async fn run_command(
         self: Arc<Self>,
         turn: Turn,
         request: Text,
         headers: Headers,
+        items: Option<ItemWriter>,
         mut reply: oneshot::Sender<Answer>,
     ) {
         let slot = async {
@@ -201,26 +244,29 @@ impl CommandService {
             permit = slot => permit,
         };
 
-        let variables = [("DCHAN_SERVICE", self.name.as_str())];
+        let is_stream = items.is_some();
         let cancelled = async {
             reply.closed().await;
             "its caller does not wait any more".to_owned()
         };
         let outcome = match &self.resident {
             Some(resident) => {
-                let submitted = resident.submit_call(&headers, &request).await;
+                let submitted = match items {
+                    Some(items) => resident.submit_stream(&headers, &request, items).await,
+                    None => resident.submit_call(&headers, &request).await,
+                };
                 drop(turn);
                 submitted.outcome(cancelled).await
             }
             None => {
                 drop(turn);
-                self.runner
-                    .run_for_output(&request, &variables, largest_payload(), cancelled)
-                    .await
+                self.run_process(&request, items, cancelled).await
             }
         };
 
         let answer = match outcome {
+            // Leaving is an ordinary way to end a stream. A handler that has ended it has logged the reason.
+            Outcome::Failed(_) if is_stream && reply.is_closed() => return,
             // The answer of a resident command is sent as JSON, and the stdout of any other as bytes.
             Outcome::Done(answer) => Payload::read(answer, self.resident.is_some(), None)
                 .map_err(|why| format!("the answer {why}")),
@@ -231,9 +277,7 @@ impl CommandService {
             // The resident repeats an unread request, unless it is closed or the caller has left.
             Outcome::Unread => Err("the server stops; the request has not run".into()),
             Outcome::Failed(reason) => {
-                // Only the first line is logged. The others are from the command's stderr, which is forwarded anyway.
-                let line = reason.lines().next().unwrap_or_default().trim_end_matches(':');
-                warn_limited("failed call", format_args!("a call has failed: {}", Escaped(line)));
+                warn_of_failure(&reason);
                 Err(reason)
             }
             Outcome::Refused(reason) => {
@@ -256,6 +300,24 @@ impl CommandService {
         let _gone = reply.send(answer);
     }
 
+    /// Runs a process of the command for one call.
+    async fn run_process(
+        &self,
+        request: &[u8],
+        items: Option<ItemWriter>,
+        cancelled: impl Future<Output = String>,
+    ) -> Outcome {
+        let service = ("DCHAN_SERVICE", self.name.as_str());
+        let limit = largest_payload();
+        match items {
+            Some(items) => {
+                let variables = [service, (STREAM, "1")];
+                self.runner.run_for_lines(request, &variables, limit, items, cancelled).await
+            }
+            None => self.runner.run_for_output(request, &[service], limit, cancelled).await,
+        }
+    }
+
     /// Stops the server with this failure, and returns its text for the caller.
     fn stop_with(&self, failure: Failure) -> String {
         let reason = failure.error.to_string();
@@ -263,6 +325,42 @@ impl CommandService {
         let _told = self.command_failed.try_send(failure);
         reason
     }
+}
+
+/// Sends the items of a command to the caller, as JSON or as bytes, until the command has ended.
+async fn send_items(
+    mut reader: ItemReader,
+    is_json: bool,
+    items: &Items<Payload>,
+) -> Result<(), String> {
+    let reason = loop {
+        let item = match reader.next().await {
+            Ok(Some(item)) => item,
+            Ok(None) => return Ok(()),
+            Err(reason) => break reason,
+        };
+        let item = match Payload::read(item, is_json, None) {
+            Ok(item) => item,
+            Err(why) => break format!("an item {why}"),
+        };
+
+        match items.send(item).await {
+            Ok(()) => {}
+            Err(error @ (ItemError::CallerLeft | ItemError::Ended)) => {
+                return Err(error.to_string());
+            }
+            Err(error) => break error.to_string(),
+        }
+    };
+
+    warn_of_failure(&reason);
+    Err(reason)
+}
+
+/// Logs the first line of a reason. The others are from the command's stderr, which is forwarded anyway.
+fn warn_of_failure(reason: &str) {
+    let line = reason.lines().next().unwrap_or_default().trim_end_matches(':');
+    warn_limited("failed call", format_args!("a call has failed: {}", Escaped(line)));
 }
 
 /// Returns the trace context of the call that the current task handles, as headers.

@@ -15,11 +15,12 @@ mod pseudo_terminal;
 mod runner;
 mod scripts;
 mod shortage;
+mod stdout_lines;
 pub(crate) mod watchdog;
 
 pub(crate) use self::{
     command::JobCommand,
-    environment::KEEP_RUNNING,
+    environment::{KEEP_RUNNING, STREAM},
     output::ForwardedStderr,
     process_group::ProcessGroup,
     process_state::is_in_leading_group,

@@ -36,6 +36,7 @@ pub(super) type Answer = Response<UnsyncBoxBody<Bytes, Infallible>>;
 pub(super) type RequestBody = UnsyncBoxBody<Bytes, BoxError>;
 
 pub(super) const WRONG_METHOD: &str = "expected another method";
+pub(super) const EVENT_STREAM: &str = "text/event-stream";
 const TEXT: &str = "text/plain; charset=utf-8";
 /// The content type of the metrics. Prometheus requires the version of the format in it.
 const METRICS: &str = "text/plain; version=0.0.4";
@@ -236,8 +237,7 @@ pub(super) fn whole(
 /// Returns a response with server-sent events, which are encoded already.
 pub(super) fn event_stream(events: impl Stream<Item = Bytes> + Send + 'static) -> Answer {
     let frames = events.map(|event| Ok(Frame::data(event)));
-    let mut answer =
-        answer(StatusCode::OK, "text/event-stream", StreamBody::new(frames).boxed_unsync());
+    let mut answer = answer(StatusCode::OK, EVENT_STREAM, StreamBody::new(frames).boxed_unsync());
     // nginx would hold the events back until its buffer is full.
     answer.headers_mut().insert("x-accel-buffering", HeaderValue::from_static("no"));
     answer

@@ -6,7 +6,8 @@
 //!
 //! Listeners with a subject stay busy for hours, so together they get only three quarters of the limit.
 //!
-//! A shutdown refuses further requests, and waits for those that are admitted. It does not wait for the end of a stream.
+//! A shutdown refuses further requests, and waits for those that are admitted. That includes the stream of a call, but no
+//! listener.
 
 use std::{
     io,
@@ -25,7 +26,7 @@ use tokio::{
 use tokio_util::task::{TaskTracker, task_tracker::TaskTrackerToken};
 use tracing::debug;
 
-use super::guard::Refusal;
+use super::{guard::Refusal, socket::WriteTimeout};
 
 const OVERLOADED: Refusal = "this node has too many open requests: see `--http-connections`";
 const STOPPING: Refusal = "this node is being shut down";
@@ -48,7 +49,7 @@ pub(super) struct Connections {
     permits: Arc<Semaphore>,
     /// Each listener with a subject also holds one of these.
     subscriber_permits: Arc<Semaphore>,
-    /// The admitted requests that have no response yet. It is closed when the node begins to shut down.
+    /// The admitted requests that have no response yet, or whose stream goes on. It is closed when the node begins to shut down.
     pub(super) requests: TaskTracker,
 }
 
@@ -59,6 +60,7 @@ pub(super) struct Connection {
     requests: TaskTracker,
     /// Whether any of its requests has passed the access checks.
     is_trusted: AtomicBool,
+    pub(super) write_timeout: WriteTimeout,
     state: Mutex<State>,
 }
 
@@ -105,6 +107,7 @@ impl Connections {
             subscriber_permits: self.subscriber_permits.clone(),
             requests: self.requests.clone(),
             is_trusted: AtomicBool::new(false),
+            write_timeout: WriteTimeout::default(),
             state,
         });
         let serving = serve(connection.clone());
@@ -176,6 +179,7 @@ impl Exchange {
     /// dropped.
     pub(super) fn try_admit(&self) -> Result<TaskTrackerToken, Refusal> {
         self.0.is_trusted.store(true, Relaxed);
+        self.0.write_timeout.set_long(false);
 
         // The token comes first, so a shutdown that begins now either waits for the request or refuses it.
         let token = self.0.requests.token();
@@ -186,6 +190,12 @@ impl Exchange {
         let permit = self.0.permits.clone().try_acquire_owned().map_err(|_| OVERLOADED)?;
         *self.0.state.lock() = State::Busy { _permit: permit };
         Ok(token)
+    }
+
+    /// Lets the client pause for as long as the caller of a stream may. That lasts until its next request, because the
+    /// end of the response is written after the exchange.
+    pub(super) fn allow_slow_reads(&self) {
+        self.0.write_timeout.set_long(true);
     }
 
     /// Counts the request as a listener with a subject, until the permit is dropped. Returns `None` if there are too many.

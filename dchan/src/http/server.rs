@@ -64,6 +64,8 @@ const BACKLOG: i32 = 4096;
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// How often the server looks whether its node has stopped without a shutdown.
 const STOPPED_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a server that stops waits for the last events of streams. Only a client that does not read takes that long.
+const LAST_EVENT_TIMEOUT: Duration = Duration::from_millis(250);
 /// The name of HTTP/1.1 in the TLS handshake (ALPN).
 const PROTOCOL: &[u8] = b"http/1.1";
 /// The first byte of a TLS handshake. No HTTP request begins with it.
@@ -76,7 +78,7 @@ pub(crate) struct Server {
     site: Arc<Site>,
     stop: CancellationToken,
     tasks: TaskTracker,
-    /// The admitted requests that have no response yet.
+    /// The admitted requests that have no response yet, or whose stream goes on.
     requests: TaskTracker,
 }
 
@@ -169,6 +171,10 @@ async fn run(
     }
 
     drop(listener);
+
+    // The end of the node has just cut the remaining streams, whose clients are to learn that from a last event.
+    connections.requests.close();
+    let _unread = timeout(LAST_EVENT_TIMEOUT, connections.requests.wait()).await;
     connections.tasks.shutdown().await;
 }
 
@@ -207,15 +213,17 @@ async fn serve(site: Arc<Site>, socket: TcpStream, connection: Arc<Connection>) 
     SockRef::from(&socket).set_send_buffer_size(SEND_BUFFER)?;
     socket.set_nodelay(true)?;
 
+    let write_timeout = connection.write_timeout.clone();
     let Some(tls) = site.tls.clone() else {
         let access = site.access_without_tls();
-        return answer_requests(site, TimedWrites::new(socket), access, connection).await;
+        return answer_requests(site, TimedWrites::new(socket, write_timeout), access, connection)
+            .await;
     };
 
     // Probes and metrics need no certificate, so the same port also serves plain HTTP.
     let mut first = [0];
     timeout(HEAD_TIMEOUT, socket.peek(&mut first)).await??;
-    let socket = TimedWrites::new(socket);
+    let socket = TimedWrites::new(socket, write_timeout);
     if first != [TLS_HANDSHAKE] {
         let access = site.access_without_tls();
         return answer_requests(site, socket, access, connection).await;

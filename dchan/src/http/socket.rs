@@ -3,6 +3,10 @@
 use std::{
     io,
     pin::Pin,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
     task::{Context, Poll, ready},
     time::Duration,
 };
@@ -14,10 +18,34 @@ use tokio::{
 
 /// How long a write may wait for the client to read.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The same for the stream of a call. That outlasts the 60 s after which its server gives up by default, so that the
+/// server's limit is the one that counts.
+const LONG_WRITE_TIMEOUT: Duration = Duration::from_secs(75);
 
-/// A socket whose writes fail if the client does not read for [`WRITE_TIMEOUT`].
+/// How long the writes of one connection may wait. Clones share the setting.
+#[derive(Clone, Default)]
+pub(super) struct WriteTimeout {
+    is_long: Arc<AtomicBool>,
+}
+
+impl WriteTimeout {
+    pub(super) fn set_long(&self, is_long: bool) {
+        self.is_long.store(is_long, Relaxed);
+    }
+
+    fn duration(&self) -> Duration {
+        if self.is_long.load(Relaxed) {
+            LONG_WRITE_TIMEOUT
+        } else {
+            WRITE_TIMEOUT
+        }
+    }
+}
+
+/// A socket whose writes fail if the client does not read within a [`WriteTimeout`].
 pub(super) struct TimedWrites<S> {
     socket: S,
+    timeout: WriteTimeout,
     /// When the blocked write fails. It has no meaning unless `is_blocked` is set.
     deadline: Pin<Box<Sleep>>,
     /// Whether a write is waiting for the client.
@@ -25,8 +53,8 @@ pub(super) struct TimedWrites<S> {
 }
 
 impl<S> TimedWrites<S> {
-    pub(super) fn new(socket: S) -> Self {
-        Self { socket, deadline: Box::pin(sleep(WRITE_TIMEOUT)), is_blocked: false }
+    pub(super) fn new(socket: S, timeout: WriteTimeout) -> Self {
+        Self { socket, timeout, deadline: Box::pin(sleep(WRITE_TIMEOUT)), is_blocked: false }
     }
 
     /// Returns the result of a write, or an error if it has been blocked for too long.
@@ -43,7 +71,7 @@ impl<S> TimedWrites<S> {
         // The time counts from the first poll that could not write.
         if !self.is_blocked {
             self.is_blocked = true;
-            self.deadline.as_mut().reset(Instant::now() + WRITE_TIMEOUT);
+            self.deadline.as_mut().reset(Instant::now() + self.timeout.duration());
         }
         ready!(self.deadline.as_mut().poll(cx));
         Poll::Ready(Err(io::ErrorKind::TimedOut.into()))
@@ -90,7 +118,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_client_that_reads_slowly_is_served_and_one_that_does_not_is_cut_off() {
         let (mut client, server) = duplex(1);
-        let mut server = TimedWrites::new(server);
+        let timeout = WriteTimeout::default();
+        let mut server = TimedWrites::new(server, timeout.clone());
         let writing = tokio::spawn(async move { (server.write_all(&[7; 10]).await, server) });
         for _ in 0..10 {
             sleep(WRITE_TIMEOUT * 2 / 3).await;
@@ -101,5 +130,11 @@ mod tests {
         let start = Instant::now();
         let error = server.write_all(&[7; 10]).await.unwrap_err();
         assert_eq!((error.kind(), start.elapsed()), (io::ErrorKind::TimedOut, WRITE_TIMEOUT));
+
+        client.read_u8().await.unwrap();
+        timeout.set_long(true);
+        let start = Instant::now();
+        server.write_all(&[7; 10]).await.unwrap_err();
+        assert_eq!(start.elapsed(), LONG_WRITE_TIMEOUT);
     }
 }

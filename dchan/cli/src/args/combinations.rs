@@ -60,7 +60,10 @@ pub(super) fn check(
         Command::Send(args) if !args.broadcast => {
             given.warn_of(&["no-tree"], "without --broadcast")
         }
-        Command::Call(args) if !args.all => given.warn_of(&["null"], "without --all"),
+        Command::Call(args) if args.all => given.warn_of(&["item-within"], "with --all"),
+        Command::Call(args) if !args.stream => {
+            given.warn_of(&["null"], "without --all or --stream")
+        }
         _ => {}
     }
 

@@ -269,7 +269,7 @@ fn a_requirement_that_clap_waives_gets_a_warning() {
     let mut program = Args::command();
     for (line, expected) in [
         ("send c --no-tree --at-least-once", "--no-tree has no effect without --broadcast"),
-        ("call s --null --idempotent", "--null has no effect without --all"),
+        ("call s --null --idempotent", "--null has no effect without --all or --stream"),
         ("list --insecure --cert=c --key=k", "--cert has no effect with --insecure"),
     ] {
         assert_eq!(warnings_for(&mut program, &words(line)).unwrap()[0], expected);

@@ -299,15 +299,20 @@ Examples:
   dchan call thumbnail --within 1m < photo.jpg > small.jpg
   dchan call uptime --all < /dev/null
   echo '{\"item\": \"tea\"}' | dchan call price --json
+  echo 'a poem' | dchan call infer --stream --item-within 5s
 
 Without --json, a server written in Rust must take `bytes::Bytes` and return `Result<Bytes, String>`. With --json it
 may use any types. With --all, the exit code is the highest exit code of the individual calls.
 
+With --stream, items may have any type: texts and bytes are printed unchanged, and other values as JSON. A stream that is
+cut ends with an error after the items that have arrived. Closing stdout, as `head` does, cancels it with exit code 4.
+A stream whose items are not read waits, and fails after 60 s.
+
 ",
     higher: [
         5: "the server's command failed, or its handler returned an error",
-        6: "the request was not executed, because no server exists or none became free in time",
-        7: "the call timed out or the server was lost; the request may have been executed",
+        6: "the request was not executed, because no server exists, none became free in time, or it is of another kind",
+        7: "the call or an item timed out, or the server was lost; the request may have been executed",
     ]
 );
 
@@ -319,6 +324,7 @@ Examples:
   dchan serve thumbnail --at-once 4 -- convert - -resize 200 jpg:-
   dchan serve greeting -- sh -c 'echo \"hello $1\"' sh {}
   dchan serve classify --keep-running -- python3 model.py
+  dchan serve log --stream --at-once 8 -- tail -f app.log
 
 With --keep-running, the command reads one line for each call, and writes and flushes one line for it:
   {\"id\": ID, \"attempt\": 1, \"headers\": {}, \"job\": REQUEST}
@@ -326,6 +332,11 @@ With --keep-running, the command reads one line for each call, and writes and fl
 After the line {\"id\": ID, \"cancel\": true}, it has 5 s to answer for that call. If it ends, it is started again.
 It finds DCHAN_KEEP_RUNNING=1 in its environment. The node is ready once the command has run for 1 s.
 A command that writes such a line without --keep-running ends dchan with exit code 2, and its call fails.
+
+With --stream, the command finds DCHAN_STREAM=1, and must flush each line. Its writes block while the caller does not read.
+With --keep-running too, each call has \"stream\": true, and the command writes its items before an outcome without \"answer\":
+  {\"id\": ID, \"more\": N} on stdin allows N further items
+  {\"id\": ID, \"item\": VALUE} on stdout is one of them
 
 `{}` may be a whole argument or part of one, and the request is never split into several arguments. A request fails at once
 if it would change the command: if it is blank, begins with `-` where no `--` comes before `{}`, or would leave the
@@ -341,8 +352,8 @@ The reply is sent when the command exits. Background processes that it started k
 open, they delay the reply by at least a second.
 
 A command is terminated when its caller times out or cancels the call. On the first stop signal, the server accepts no
-more calls and lets running commands finish. On a second signal, or if the server is killed, they receive SIGTERM, and
-SIGKILL 5 s later.
+more calls and lets running commands finish, for which a stream has 8 s. On a second signal, or if the server is killed,
+they receive SIGTERM, and SIGKILL 5 s later.
 
 ",
     3: "COMMAND cannot be run"

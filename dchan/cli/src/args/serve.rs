@@ -15,9 +15,13 @@ pub(crate) struct ServeArgs {
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = at_once())]
     pub(crate) at_once: u32,
     /// Terminate the command and fail the call after this timeout, such as 30s, 5m or 2h [default: only the caller's
-    /// timeout]
+    /// timeouts]
     #[arg(long, value_name = "TIME", value_parser = duration)]
     pub(crate) time_limit: Option<Duration>,
+    /// Answer each call with a stream: each line of the command's stdout is an item. The stream is whole only if the
+    /// command exits with 0
+    #[arg(long)]
+    pub(crate) stream: bool,
     /// Start the command once, and exchange lines of JSON with it: each call on its stdin, each outcome on its stdout
     #[arg(long)]
     pub(crate) keep_running: bool,

@@ -79,6 +79,7 @@ fn what_cannot_be_right_is_refused_before_anything_starts() {
         &["recv", "x", "--dead-letters", "--file", "a"],
         &["call", "a.*"],
         &["call", "x", "--within", "0"],
+        &["call", "x", "--stream", "--all"],
         &["call", "x", "--all", "--idempotent"],
         #[cfg(unix)]
         &["serve", "x", "--at-once", "0", "--", "true"],

@@ -106,6 +106,11 @@ impl Input {
         position
     }
 
+    /// Whether the line at this position has begun to go into the pipe.
+    pub(super) fn has_written(&self, position: u64) -> bool {
+        self.written > position
+    }
+
     /// Writes all that is queued, and then stays pending. Returns only the first error of the pipe. Cancel safe.
     pub(super) async fn write(&mut self) -> io::Error {
         while let Some(pipe) = &self.pipe

@@ -27,7 +27,7 @@ pub(super) struct Probation {
 impl Probation {
     /// Begins with a command that is not up.
     pub(super) fn new(origin: &Origin) -> Self {
-        let (Origin::Channel(name) | Origin::Service(name)) = origin;
+        let (Origin::Channel(name) | Origin::Service(name) | Origin::Streams(name)) = origin;
         let report = CommandReport {
             name: name.as_str().into(),
             is_service: origin.is_service(),

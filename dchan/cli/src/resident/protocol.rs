@@ -1,7 +1,8 @@
 //! The lines that a resident command reads and writes, as `docs/other-languages.md` describes them.
 //!
 //! An *answer* is a JSON object with the `id` of a task (a job or a call) and its `outcome`, such as
-//! `{"id": "…", "outcome": "done"}`. For a call, it also has the reply, under the key `answer`.
+//! `{"id": "…", "outcome": "done"}`. For a call, it also has the reply, under the key `answer`. The items of
+//! a stream come before it, each as `{"id": "…", "item": VALUE}`.
 
 use std::{collections::HashMap, time::Duration};
 
@@ -19,6 +20,9 @@ const MAX_FALSE_STARTS: usize = 64;
 /// How many hexadecimal digits the id of a task has.
 const ID_LEN: usize = 32;
 
+/// The reply of a `done` that has no `answer`.
+pub(super) const NO_ANSWER: &str = "null";
+
 /// The outcome that an answer states, or what is wrong with the answer.
 pub(super) type StatedOutcome = Result<Outcome, &'static str>;
 
@@ -33,6 +37,15 @@ pub(super) enum OutputLine {
     Output,
 }
 
+/// What a line of the command's stdout has for a stream.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum ItemLine {
+    /// An item as JSON. The id is `None` if it is missing, or no task can have it.
+    Item(Option<JobId>, Bytes),
+    /// The line has the key `item` and these ids, but is not a JSON object. The text says what is wrong.
+    Garbled(Vec<JobId>, String),
+}
+
 /// Returns the line for a job, which is JSON on one line. Only a job that was published has the key `topic`. A call has
 /// no idempotency key, because a repeat of it gets another id.
 pub(super) fn job_line(
@@ -43,11 +56,6 @@ pub(super) fn job_line(
     headers: &Headers,
     job: &[u8],
 ) -> Bytes {
-    let headers: Vec<_> = headers
-        .iter()
-        .map(|(key, value)| format!("{}:{}", JsonText(key), JsonText(value)))
-        .collect();
-    let headers = headers.join(",");
     let key = match idempotency_key {
         Some(key) => format!(r#""idempotency_key":"{key}","#),
         None => String::new(),
@@ -57,9 +65,30 @@ pub(super) fn job_line(
         None => String::new(),
     };
 
+    task_line(id, attempt, &(key + &topic), headers, job)
+}
+
+/// Returns the line for the request of a stream.
+pub(super) fn stream_line(id: JobId, headers: &Headers, request: &[u8]) -> Bytes {
+    task_line(id, 1, r#""stream":true,"#, headers, request)
+}
+
+/// Returns the line for a task with these further `fields`, each of which ends with a comma.
+fn task_line(id: JobId, attempt: u32, fields: &str, headers: &Headers, job: &[u8]) -> Bytes {
+    let headers: Vec<_> = headers
+        .iter()
+        .map(|(key, value)| format!("{}:{}", JsonText(key), JsonText(value)))
+        .collect();
+    let headers = headers.join(",");
+
     let start =
-        format!(r#"{{"id":"{id}","attempt":{attempt},{key}{topic}"headers":{{{headers}}},"job":"#);
+        format!(r#"{{"id":"{id}","attempt":{attempt},{fields}"headers":{{{headers}}},"job":"#);
     [start.as_bytes(), job, b"}\n"].concat().into()
+}
+
+/// Returns the line that lets the command write `more` further items of a stream.
+pub(super) fn credit_line(id: JobId, more: i64) -> Bytes {
+    format!("{{\"id\":\"{id}\",\"more\":{more}}}\n").into()
 }
 
 /// Returns the line that tells the command to stop a task.
@@ -70,8 +99,7 @@ pub(super) fn cancel_line(id: JobId) -> Bytes {
 /// Classifies a line of the command's stdout.
 pub(super) fn parse(line: &[u8]) -> OutputLine {
     // A line without this key is not meant as an answer, so it need not be JSON.
-    let has = |key: &[u8]| memchr::memmem::find(line, key).is_some();
-    if !has(b"\"outcome\"") && !has(b"'outcome'") {
+    if !has_text(line, "\"outcome\"") && !has_text(line, "'outcome'") {
         return OutputLine::Output;
     }
 
@@ -87,6 +115,33 @@ pub(super) fn parse(line: &[u8]) -> OutputLine {
         // The word is somewhere within the value, as in a job that the command has printed.
         (_, None) => OutputLine::Output,
     }
+}
+
+/// Returns the item that a line has, or was meant to have.
+pub(super) fn parse_item(line: &[u8]) -> Option<ItemLine> {
+    if !has_text(line, "\"item\"") && !has_text(line, "'item'") {
+        return None;
+    }
+
+    // The item stays text. As a `Value`, a long integer in it would be rounded before it can be refused.
+    let error = match serde_json::from_slice::<HashMap<String, &RawValue>>(without_bom(line)) {
+        Ok(fields) => {
+            let item = Bytes::copy_from_slice(fields.get("item")?.get().as_bytes());
+            let id = fields.get("id").and_then(|id| serde_json::from_str(id.get()).ok());
+            return Some(ItemLine::Item(id.as_ref().and_then(parse_id), item));
+        }
+        Err(error) => error,
+    };
+
+    let text = String::from_utf8_lossy(line);
+    if !has_key(&text, "item") || is_printed_task(&text) {
+        return None;
+    }
+    Some(ItemLine::Garbled(ids_in(&text).collect(), error.to_string()))
+}
+
+fn has_text(line: &[u8], text: &str) -> bool {
+    memchr::memmem::find(line, text.as_bytes()).is_some()
 }
 
 /// Finds the answers in a [garbled](OutputLine::Garbled) line, so that their tasks do not wait for ever.
@@ -112,25 +167,36 @@ pub(super) fn extract_answers(line: &[u8], needs_answer: bool) -> Vec<(JobId, St
 /// Reads an answer that is not valid JSON, by searching the line for its keys.
 fn guess_answer(line: &[u8], needs_answer: bool) -> Option<(JobId, StatedOutcome)> {
     let text = String::from_utf8_lossy(line);
-    let has_key = |key: &str| values_of(&text, key).next().is_some();
-
-    // The command may have printed a task, whose job has the key `outcome`.
-    if has_key("attempt") && has_key("headers") && has_key("job") {
+    if is_printed_task(&text) {
         return None;
     }
 
-    let id_text = values_of(&text, "id").map(first_word).find(|id| id.len() == ID_LEN)?;
-    let id: JobId = id_text.parse().ok()?;
+    let id = ids_in(&text).next()?;
 
     // Only these two outcomes are taken from invalid JSON. With any other, or with several, the attempt fails.
     let outcomes: Vec<_> = values_of(&text, "outcome").map(first_word).collect();
-    let has_unreadable_answer = needs_answer && has_key("answer");
+    let has_unreadable_answer = needs_answer && has_key(&text, "answer");
     let outcome = match outcomes[..] {
-        ["done"] if !has_unreadable_answer => Ok(Outcome::Done("null".into())),
+        ["done"] if !has_unreadable_answer => Ok(Outcome::Done(NO_ANSWER.into())),
         ["refuse"] => Ok(Outcome::Refused(format!("the command answered {}", Excerpt(line)))),
         _ => Err("it is not valid JSON"),
     };
     Some((id, outcome))
+}
+
+/// Whether the command has printed a task. Its job may have any key, such as `outcome` or `item`.
+fn is_printed_task(text: &str) -> bool {
+    ["attempt", "headers", "job"].into_iter().all(|key| has_key(text, key))
+}
+
+fn has_key(text: &str, key: &str) -> bool {
+    values_of(text, key).next().is_some()
+}
+
+/// Finds each value of a key `id` that a task could have.
+fn ids_in(text: &str) -> impl Iterator<Item = JobId> {
+    let words = values_of(text, "id").map(first_word);
+    words.filter(|word| word.len() == ID_LEN).filter_map(|word| word.parse().ok())
 }
 
 /// Returns the JSON objects that stand between other text, each with its own text.
@@ -181,7 +247,7 @@ fn parse_id(id: &Value) -> Option<JobId> {
 
 fn parse_outcome(answer: &Value, json: &[u8]) -> StatedOutcome {
     match answer["outcome"].as_str() {
-        Some("done") if answer["answer"].is_null() => Ok(Outcome::Done("null".into())),
+        Some("done") if answer["answer"].is_null() => Ok(Outcome::Done(NO_ANSWER.into())),
         Some("done") => {
             reply_as_written(json).map(Outcome::Done).ok_or("its `answer` cannot be read")
         }
@@ -260,6 +326,42 @@ mod tests {
         ] {
             let said = parse(line.replace("ID", &format!("\"{}\"", JobId(7))).as_bytes());
             assert!(format!("{said:?}").contains(expected), "{line}: {said:?}");
+        }
+    }
+
+    #[test]
+    fn lines_have_items_garbled_ones_or_none() {
+        let item = |json: &'static str| Some(ItemLine::Item(Some(JobId(7)), json.into()));
+        let parse =
+            |line: &str| parse_item(line.replace("ID", &format!("\"{}\"", JobId(7))).as_bytes());
+
+        assert_eq!(parse(r#"{"id": ID, "item": null}"#), item("null"));
+        assert_eq!(
+            parse(r#"{"item": {"outcome": 1e400}, "id": ID}"#),
+            item(r#"{"outcome": 1e400}"#)
+        );
+        assert_eq!(parse(r#"{"id": 7, "item": 1}"#), Some(ItemLine::Item(None, "1".into())));
+
+        for line in [
+            r#"{"id": ID, "item": NaN}"#,
+            r#"50%{"id": ID, "item": 1}"#,
+            r#"{"id": ID, "item": 1}{"id": ID, "outcome": "done"}"#,
+            r#"{"id": ID, "item": "two"#,
+            "{'id': ID, 'item': 1}",
+        ] {
+            let parsed = parse(line);
+            assert!(
+                matches!(parsed, Some(ItemLine::Garbled(ids, _)) if ids[0] == JobId(7)),
+                "{line}"
+            );
+        }
+
+        for line in [
+            r#"{"id": ID, "outcome": "fail", "reason": {"item": 1}}"#,
+            r#"got {"id": ID, "attempt": 1, "headers": {}, "job": {"item": "tea"}}"#,
+            r#"the next "item" is slow"#,
+        ] {
+            assert_eq!(parse(line), None, "{line}");
         }
     }
 

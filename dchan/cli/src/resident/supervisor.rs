@@ -1,7 +1,7 @@
 //! Runs a resident command, hands it tasks, and starts it again with exponential backoff if it ends.
 //!
 //! A *resident* command is the user's program under `--keep-running`. It reads a line of JSON for each *task*, which is
-//! a job or a call, and writes an *answer* with the task's id. A task is:
+//! a job or a call, and writes an *answer* with the task's id. For a stream, it first writes the items. A task is:
 //!
 //! - *waiting*, until its line is queued for the stdin of a process;
 //! - then *open*, until that process answers for it or ends. A call that it has not read waits again;
@@ -27,7 +27,7 @@ use super::{
     multiline::Multiline,
     open_tasks::{CANCEL_TIMEOUT, Ending, OpenTasks},
     probation::Probation,
-    protocol::{self, OutputLine, StatedOutcome},
+    protocol::{self, ItemLine, OutputLine, StatedOutcome},
 };
 use crate::{
     escape::{Escaped, Excerpt},
@@ -36,7 +36,7 @@ use crate::{
     log::{TARGET, warn_limited},
     output::write_to_stdout,
     stop::Stop,
-    subprocess::{JobRunner, KEEP_RUNNING, MAX_JOB_REASON, Outcome, describe_exit},
+    subprocess::{JobRunner, KEEP_RUNNING, MAX_JOB_REASON, Outcome, STREAM, describe_exit},
 };
 
 /// The pause before a restart. After a process that has answered for a task, the pause is the shortest again.
@@ -55,6 +55,9 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 /// The most output that is kept for a blocked stdout while a command is being ended, in bytes.
 const MAX_LAST_OUTPUT: usize = 4 << 20;
+
+/// The advice for a garbled item or answer.
+const ALONE: &str = "expected a JSON object, alone on its line";
 
 /// Owns the process of a resident command, and all tasks that are not settled yet.
 pub(super) struct Supervisor {
@@ -76,6 +79,7 @@ struct Run {
     started: Instant,
     /// When the process was first seen to have read its stdin.
     reads_since: Option<Instant>,
+    /// Whether the process has answered for a task, or written an item.
     has_answered: bool,
     /// Whether the process has exited with status 0.
     has_succeeded: bool,
@@ -144,6 +148,7 @@ impl Supervisor {
         match &self.origin {
             Origin::Channel(name) => command.env("DCHAN_CHANNEL", name.as_str()),
             Origin::Service(name) => command.env("DCHAN_SERVICE", name.as_str()),
+            Origin::Streams(name) => command.env("DCHAN_SERVICE", name.as_str()).env(STREAM, "1"),
         };
         command.env(KEEP_RUNNING, "1");
 
@@ -363,6 +368,7 @@ impl Supervisor {
                 // The next turn hands these tasks over. A count of 0 means that all senders are gone.
                 1.. = self.submitted.recv_many(&mut self.waiting, usize::MAX) => {}
                 error = input.write() => run.end_within(EXIT_TIMEOUT, format!("takes no more input: {error}")),
+                Some(id) = run.open.next_renewal() => run.open.renew_credit(id, input),
                 Ok(permit) = stdout.reserve(), if !self.unprinted.is_empty() => {
                     let lines = mem::take(&mut self.unprinted);
                     permit.send(lines.into());
@@ -512,20 +518,57 @@ impl Supervisor {
         }
     }
 
-    /// Settles the tasks for which a line answers, and passes the line on to stdout unless it is a proper answer.
+    /// Acts on the item and the answers of a line, and passes it on to stdout unless it is a proper item or answer.
     fn on_line(&mut self, line: &[u8], run: &mut Run) {
-        let is_proper_answer = self.settle_answered(line, run);
-        if is_proper_answer {
+        let is_proper = self.interpret(line, run);
+        if is_proper {
             return;
         }
 
         // The line may complete a pretty-printed answer. Like the earlier lines of that answer, it is printed all the same.
         if let Some(joined) = run.multiline.push(line) {
-            self.settle_answered(&joined, run);
+            self.interpret(&joined, run);
         }
 
         self.unprinted.extend_from_slice(line);
         self.unprinted.push(b'\n');
+    }
+
+    /// Acts on the item and the answers of a line. Returns whether it is a proper item or answer.
+    fn interpret(&self, line: &[u8], run: &mut Run) -> bool {
+        // The item comes first, because the same line may end its stream.
+        let is_item = matches!(self.origin, Origin::Streams(_)) && self.pass_on_item(line, run);
+        let is_answer = self.settle_answered(line, run);
+        is_item || is_answer
+    }
+
+    /// Passes the item of a line on to its stream. Returns whether the line is a proper item.
+    fn pass_on_item(&self, line: &[u8], run: &mut Run) -> bool {
+        match protocol::parse_item(line) {
+            Some(ItemLine::Item(id, item)) => {
+                let was_open = id.is_some_and(|id| run.open.push_item(id, item));
+                if !was_open {
+                    let hint = "an item needs the id of its stream, and comes before the outcome";
+                    self.warn_of_unknown_id(line, "stream", hint);
+                }
+                run.has_answered |= was_open;
+                was_open
+            }
+            // A stream that went on would have a hole.
+            Some(ItemLine::Garbled(ids, why)) => {
+                for id in ids {
+                    if let Some(stream) = run.open.stream(id) {
+                        let name = self.runner.command().name();
+                        let shown = Excerpt(line);
+                        stream.cut(format!(
+                            "{name} wrote {shown}, which is no proper item ({why}): {ALONE}"
+                        ));
+                    }
+                }
+                false
+            }
+            None => false,
+        }
     }
 
     /// Settles the tasks for which a line answers. Returns whether the line is a proper answer: one for an open task, with
@@ -563,13 +606,22 @@ impl Supervisor {
             }
         }
 
-        let name = command.name();
-        let hint = "it has answered twice, or not with the id that it got";
-        warn_limited(
-            "unknown id",
-            format_args!("{name} wrote {shown}, and has no such job: {hint}"),
+        self.warn_of_unknown_id(
+            line,
+            "job",
+            "it has answered twice, or not with the id that it got",
         );
         false
+    }
+
+    /// Warns that a line names no open task of this `kind`.
+    fn warn_of_unknown_id(&self, line: &[u8], kind: &str, hint: &str) {
+        let name = self.runner.command().name();
+        let shown = Excerpt(line);
+        warn_limited(
+            "unknown id",
+            format_args!("{name} wrote {shown}, and has no such {kind}: {hint}"),
+        );
     }
 
     /// Settles the tasks that a garbled line names, and warns of the line. `why` says what is wrong with it.
@@ -587,10 +639,9 @@ impl Supervisor {
             run.has_answered |= was_open;
         }
 
-        let hint = "expected a JSON object, alone on its line";
         warn_limited(
             "garbled answer",
-            format_args!("{name} wrote {shown}, which is no proper answer ({why}): {hint}"),
+            format_args!("{name} wrote {shown}, which is no proper answer ({why}): {ALONE}"),
         );
     }
 

@@ -16,6 +16,8 @@ const PER_NODE_VARIABLES: [&str; 4] =
 
 /// Set only for a command that keeps running, so that a program can refuse to run in the other way.
 pub(crate) const KEEP_RUNNING: &str = "DCHAN_KEEP_RUNNING";
+/// Set only for a command that serves streams.
+pub(crate) const STREAM: &str = "DCHAN_STREAM";
 
 /// Removes the variables that are for the node of this process alone. The command inherits all others. If the removed ones
 /// give the address of this node, a node that the command starts listens at a free port of the same host.
@@ -25,6 +27,7 @@ pub(super) fn adapt_to_command(command: &mut Command) {
     }
     command.env_remove(HTTP_TOKEN);
     command.env_remove(KEEP_RUNNING);
+    command.env_remove(STREAM);
 
     // With an identity, the command finds its own address. The advertised host may not be on this machine.
     let has_identity = variable("DCHAN_IDENTITY").is_some();

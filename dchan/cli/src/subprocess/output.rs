@@ -23,7 +23,7 @@ use crate::stderr;
 /// How much of a command's output is read at once, in bytes.
 const READ_SIZE: usize = 8192;
 /// How long processes that a command has left behind may pause while they write to its stdout.
-const DRAIN_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
+pub(super) const DRAIN_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long after the end of a command the processes that it has left behind can add to its output.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// How much of a command's stderr is kept, in bytes.
@@ -33,13 +33,64 @@ const STDERR_TIMEOUT: Duration = Duration::from_secs(1);
 /// The most bytes that a command can leave in the pipe of its stderr when it ends.
 const PIPE_CAPACITY: usize = 1 << 20;
 
-/// What a command has written to stdout, if that is a pipe to this process.
+/// What reads the stdout of a command. Each error is the rest of a sentence that begins with the command's name.
+pub(super) trait ReadStdout {
+    /// Reads while the command runs. Cancel safe: what was read is kept.
+    async fn read_to_end(&mut self) -> Result<(), String>;
+
+    /// Reads the rest once the command has succeeded, and returns what was not passed on yet. If that could go on for
+    /// ever, it fails after the command's `time_limit`.
+    async fn finish(&mut self, time_limit: Option<Duration>) -> Result<Bytes, String>;
+}
+
+/// The stdout of a command, if that is a pipe to this process.
 #[derive(Debug, Default)]
-pub(super) struct CapturedStdout {
+pub(super) struct StdoutPipe {
     /// The pipe until the first read registers it with the runtime.
     unregistered: Option<ChildStdout>,
     /// The pipe from the first read on, until every process that held stdout has closed it.
     pipe: Option<pipe::Receiver>,
+}
+
+impl StdoutPipe {
+    pub(super) fn new(stdout: Option<ChildStdout>) -> Self {
+        Self { unregistered: stdout, pipe: None }
+    }
+
+    pub(super) fn is_open(&self) -> bool {
+        self.unregistered.is_some() || self.pipe.is_some()
+    }
+
+    /// Waits for more output or its end, and appends it to `to`. Cancel safe.
+    pub(super) async fn read(&mut self, to: &mut Vec<u8>) -> Result<(), String> {
+        let unreadable = |error| format!("wrote what cannot be read: {error}");
+        if let Some(stdout) = self.unregistered.take() {
+            let pipe = pipe::Receiver::from_owned_fd(OwnedFd::from(stdout));
+            self.pipe = Some(pipe.map_err(unreadable)?);
+        }
+
+        if let Some(pipe) = &mut self.pipe {
+            to.reserve(READ_SIZE);
+            let len = pipe.read_buf(to).await.map_err(unreadable)?;
+            if len == 0 {
+                self.pipe = None;
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads and drops all further output. If the pipe were closed, the next write would end the processes that hold it.
+    pub(super) fn discard_rest(&mut self) {
+        if let Some(mut pipe) = self.pipe.take() {
+            tokio::spawn(async move { tokio::io::copy(&mut pipe, &mut tokio::io::sink()).await });
+        }
+    }
+}
+
+/// All that a command has written to stdout, if that is a pipe to this process.
+#[derive(Debug, Default)]
+pub(super) struct CapturedStdout {
+    pipe: StdoutPipe,
     captured: Vec<u8>,
     /// The most bytes that the command may write.
     limit: usize,
@@ -49,24 +100,15 @@ impl CapturedStdout {
     /// The stdout of a command, which was started with a pipe. It must not write more than `limit` bytes.
     pub(super) fn new(stdout: Option<ChildStdout>, limit: u64) -> Self {
         let limit = usize::try_from(limit).unwrap_or(usize::MAX);
-        Self { unregistered: stdout, limit, ..Self::default() }
+        Self { pipe: StdoutPipe::new(stdout), captured: Vec::new(), limit }
     }
+}
 
-    /// Reads until every process that holds stdout has closed it. Fails above the limit. Cancel safe: what was read is
-    /// kept.
-    pub(super) async fn read_to_end(&mut self) -> Result<(), String> {
-        let unreadable = |error| format!("wrote what cannot be read: {error}");
-        if let Some(stdout) = self.unregistered.take() {
-            let pipe = pipe::Receiver::from_owned_fd(OwnedFd::from(stdout));
-            self.pipe = Some(pipe.map_err(unreadable)?);
-        }
-
-        while let Some(pipe) = &mut self.pipe {
-            self.captured.reserve(READ_SIZE);
-            let len = pipe.read_buf(&mut self.captured).await.map_err(unreadable)?;
-            if len == 0 {
-                self.pipe = None;
-            }
+impl ReadStdout for CapturedStdout {
+    /// Reads until every process that holds stdout has closed it. Fails above the limit.
+    async fn read_to_end(&mut self) -> Result<(), String> {
+        while self.pipe.is_open() {
+            self.pipe.read(&mut self.captured).await?;
             if self.captured.len() > self.limit {
                 return Err(format!("wrote more than {} bytes", self.limit));
             }
@@ -75,16 +117,15 @@ impl CapturedStdout {
         Ok(())
     }
 
-    /// Returns everything that was written. To be called when the command has ended: processes that it has left behind,
-    /// and that still hold its stdout, may add to it until they pause for [`DRAIN_IDLE_TIMEOUT`], and for
-    /// [`DRAIN_TIMEOUT`] at most.
-    pub(super) async fn finish(mut self) -> Result<Bytes, String> {
+    /// Returns everything that was written. Processes that the command has left behind, and that still hold its stdout,
+    /// may add to it until they pause for [`DRAIN_IDLE_TIMEOUT`], and for [`DRAIN_TIMEOUT`] at most.
+    async fn finish(&mut self, _time_limit: Option<Duration>) -> Result<Bytes, String> {
         let begun = Instant::now();
         loop {
             let len_before = self.captured.len();
             if let Ok(result) = timeout(DRAIN_IDLE_TIMEOUT, self.read_to_end()).await {
                 result?;
-                return Ok(self.captured.into());
+                break;
             }
 
             let is_idle = self.captured.len() == len_before;
@@ -93,11 +134,8 @@ impl CapturedStdout {
             }
         }
 
-        if let Some(mut pipe) = self.pipe {
-            // The rest is read and dropped. If the pipe were closed, the next write would end the processes that hold it.
-            tokio::spawn(async move { tokio::io::copy(&mut pipe, &mut tokio::io::sink()).await });
-        }
-        Ok(self.captured.into())
+        self.pipe.discard_rest();
+        Ok(std::mem::take(&mut self.captured).into())
     }
 }
 

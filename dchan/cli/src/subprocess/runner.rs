@@ -25,12 +25,16 @@ use tokio::{
 use super::{
     answer_check::{AnswerCheck, CheckedStdout, Finding, find_in_output},
     command::JobCommand,
-    output::{CapturedStdout, ForwardedStderr},
+    output::{CapturedStdout, ForwardedStderr, ReadStdout},
     process_group::ProcessGroup,
     shortage::Shortage,
+    stdout_lines::StdoutLines,
     watchdog::Watchdog,
 };
-use crate::exit::{Exit, Failure};
+use crate::{
+    exit::{Exit, Failure},
+    item_buffer::ItemWriter,
+};
 
 /// How many bytes of a reason [`dchan::Job::fail`] keeps. It drops the end, where the last line of stderr is.
 pub(crate) const MAX_JOB_REASON: usize = 1000;
@@ -136,9 +140,9 @@ impl JobRunner {
         };
 
         let checked = started.checked.take();
-        let uncaptured = CapturedStdout::default();
+        let mut uncaptured = CapturedStdout::default();
         let outcome = self
-            .supervise_with_stderr(started, job, uncaptured, MAX_JOB_REASON, cancelled)
+            .supervise_with_stderr(started, job, &mut uncaptured, MAX_JOB_REASON, cancelled)
             .await;
 
         match checked {
@@ -197,17 +201,16 @@ impl JobRunner {
         cancelled: impl Future<Output = String>,
     ) -> Outcome {
         let mut cancelled = pin!(cancelled);
-        // A cancellation also ends the wait for resources.
-        let given_up = async { _ = cancelled.as_mut().await };
-        let mut started =
-            match self.start(job, variables, StdoutTo::Caller, Stdio::piped(), given_up).await {
-                Ok(started) => started,
-                Err(outcome) => return outcome,
-            };
+        let mut started = match self.start_for_caller(job, variables, cancelled.as_mut()).await {
+            Ok(started) => started,
+            Err(outcome) => return outcome,
+        };
 
-        let stdout = CapturedStdout::new(started.child.stdout.take(), limit);
+        let mut stdout = CapturedStdout::new(started.child.stdout.take(), limit);
         let is_checked = self.answer_check.is_on();
-        let outcome = self.supervise_with_stderr(started, job, stdout, usize::MAX, cancelled).await;
+        let outcome = self
+            .supervise_with_stderr(started, job, &mut stdout, usize::MAX, cancelled)
+            .await;
 
         if is_checked && let Outcome::Done(output) = &outcome {
             // The caller reads the reply, so a failure in it may be the service's own way to report one.
@@ -220,13 +223,58 @@ impl JobRunner {
         outcome
     }
 
+    /// As [`run_for_output`](Self::run_for_output), but passes each line of stdout on to `items`, and `limit` is that
+    /// of a line. The command's writes block while the items are not taken.
+    pub(crate) async fn run_for_lines(
+        &self,
+        job: &[u8],
+        variables: &[(&str, &str)],
+        limit: u64,
+        items: ItemWriter,
+        cancelled: impl Future<Output = String>,
+    ) -> Outcome {
+        let mut cancelled = pin!(cancelled);
+        let mut started = match self.start_for_caller(job, variables, cancelled.as_mut()).await {
+            Ok(started) => started,
+            Err(outcome) => return outcome,
+        };
+
+        let checked_job = self.answer_check.is_on().then_some(job);
+        let mut lines = StdoutLines::new(started.child.stdout.take(), limit, items, checked_job);
+        let outcome = self
+            .supervise_with_stderr(started, job, &mut lines, usize::MAX, cancelled)
+            .await;
+
+        if !matches!(outcome, Outcome::Done(_)) {
+            // The caller gets all that the command wrote before its failure. A second error would add nothing.
+            let _first_counts = lines.pass_on_rest().await;
+        } else if lines.has_answered() {
+            return Outcome::NeedsKeepRunning;
+        } else if checked_job.is_some() {
+            self.answer_check.note_success(job);
+        }
+
+        outcome
+    }
+
+    /// Starts a command whose stdout and stderr are pipes. A cancellation ends the wait for resources.
+    async fn start_for_caller(
+        &self,
+        job: &[u8],
+        variables: &[(&str, &str)],
+        cancelled: impl Future<Output = String>,
+    ) -> Result<Started, Outcome> {
+        let given_up = async { _ = cancelled.await };
+        self.start(job, variables, StdoutTo::Caller, Stdio::piped(), given_up).await
+    }
+
     /// As [`supervise`](Self::supervise). A failure ends with the last lines of the command's stderr, if that is a pipe,
     /// as far as they fit into a reason of `max_reason` bytes.
     async fn supervise_with_stderr(
         &self,
         mut started: Started,
         job: &[u8],
-        stdout: CapturedStdout,
+        stdout: &mut impl ReadStdout,
         max_reason: usize,
         cancelled: impl Future<Output = String>,
     ) -> Outcome {
@@ -307,7 +355,7 @@ impl JobRunner {
         &self,
         Started { mut child, mut child_exits, .. }: Started,
         job: &[u8],
-        mut stdout: CapturedStdout,
+        stdout: &mut impl ReadStdout,
         cancelled: impl Future<Output = String>,
     ) -> Outcome {
         let group = ProcessGroup::led_by(&child);
@@ -329,7 +377,7 @@ impl JobRunner {
         };
 
         let output = match exit {
-            Ok(status) if status.success() => stdout.finish().await,
+            Ok(status) if status.success() => stdout.finish(self.time_limit).await,
             Ok(status) => Err(describe_exit(status)),
             Err(reason) => Err(reason),
         };

@@ -18,7 +18,7 @@ use tokio::{
 
 use super::{
     JsonBody, Params, Problem, json,
-    listener::{CAPACITY, GAP, KEEP_ALIVE, KEEP_ALIVE_INTERVAL, answer_with},
+    listener::{CAPACITY, GAP, KEEP_ALIVE, KEEP_ALIVE_INTERVAL, answer_with, message_event},
 };
 use crate::http::answers::Answer;
 
@@ -147,7 +147,7 @@ async fn next_event(receiver: &mut Listener) -> Option<Bytes> {
         String::new()
     };
     let WithTextForms(JsonLine(json)) = &delivery.value;
-    Some([notice.as_bytes(), b"data: ", json, b"\n\n"].concat().into())
+    Some(message_event(&notice, json))
 }
 
 fn missed_event(count: u64) -> String {

@@ -17,6 +17,7 @@ mod queues;
 mod route;
 #[cfg(feature = "queue")]
 mod schedules;
+mod streams;
 mod subjects;
 #[cfg(feature = "queue")]
 mod topics;
@@ -35,6 +36,7 @@ use tokio::sync::Semaphore;
 
 use self::{
     body::JsonBody,
+    calls::Call,
     route::{Route, Target},
     subjects::OpenSubjects,
 };
@@ -167,7 +169,7 @@ impl Api {
         // `try_admit` counts the request against the server's limit of concurrent ones. The checks come first, so that
         // clients without access cannot use up that limit.
         check_access(auth, access, &head.headers)?;
-        let _admitted = exchange.try_admit().map_err(Problem::unavailable)?;
+        let admitted = exchange.try_admit().map_err(Problem::unavailable)?;
 
         let target = Target::of(head.uri.path())?;
         let route = target.route;
@@ -230,7 +232,10 @@ impl Api {
                 Ok(event_stream(futures::stream::empty()))
             }
             Route::Events => self.listen(node, &name, params, exchange).await,
-            Route::Call => calls::call(node, &name, params, body.await?).await,
+            Route::Call => {
+                let call = Call::new(node, &name, params, &head.headers, body.await?)?;
+                call.answer(exchange, admitted).await
+            }
         }
     }
 

@@ -64,9 +64,17 @@ impl Params {
 
     /// Takes `within`, the timeout of the request.
     pub(crate) fn timeout(&mut self) -> Result<Duration, Problem> {
-        let time = self.take("within", duration)?.unwrap_or(DEFAULT_TIMEOUT);
-        if time > MAX_TIMEOUT {
-            return Err(Problem::invalid("`within`: expected at most 1h"));
+        Ok(self.optional_timeout("within")?.unwrap_or(DEFAULT_TIMEOUT))
+    }
+
+    /// Takes a timeout that has no default.
+    pub(crate) fn optional_timeout(
+        &mut self,
+        name: &'static str,
+    ) -> Result<Option<Duration>, Problem> {
+        let time = self.take(name, duration)?;
+        if time.is_some_and(|time| time > MAX_TIMEOUT) {
+            return Err(Problem::invalid(format!("`{name}`: expected at most 1h")));
         }
         Ok(time)
     }

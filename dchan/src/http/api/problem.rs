@@ -7,7 +7,7 @@ use hyper::{
     Method, StatusCode,
     header::{HeaderValue, WWW_AUTHENTICATE},
 };
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::http::answers::{Answer, WRONG_METHOD, allowing, retry_later, whole};
 
@@ -52,9 +52,20 @@ impl Problem {
         Err(Self { allowed, ..Self::new(StatusCode::METHOD_NOT_ALLOWED, WRONG_METHOD) })
     }
 
+    /// Whether there is an answer, but of a kind that the client has not asked for.
+    pub(super) fn is_not_acceptable(&self) -> bool {
+        self.status == StatusCode::NOT_ACCEPTABLE
+    }
+
+    /// Returns the JSON object that describes the problem.
+    pub(super) fn details(&self) -> Value {
+        let Self { status, detail, .. } = self;
+        json!({"title": status.canonical_reason(), "status": status.as_u16(), "detail": detail})
+    }
+
     pub(crate) fn into_answer(self) -> Answer {
-        let Self { status, detail, allowed } = self;
-        let body = json!({"title": status.canonical_reason(), "status": status.as_u16(), "detail": detail});
+        let Self { status, allowed, .. } = self;
+        let body = self.details();
         let mut answer = whole(status, "application/problem+json", format!("{body}\n"));
 
         if status == StatusCode::UNAUTHORIZED {
