@@ -55,8 +55,13 @@ impl Failure<'_> {
                     && self.may_lack_slot()
             }
             CallError::ItemTimedOut { within } => {
+                let since = if self.may_be_retried() {
+                    stream.called.at
+                } else {
+                    self.wait.start
+                };
                 stream.options.item_within == Some(*within)
-                    && self.wait.end + TIMER_SLACK >= self.wait.start + *within
+                    && self.wait.end + TIMER_SLACK >= since + *within
                     && self.may_lack_item()
             }
             CallError::HandlerFailed { reason } => sources.any(|handler| {
@@ -92,20 +97,24 @@ impl Failure<'_> {
         let Self { run, stream, wait, .. } = self;
         let limit = match *error {
             CallError::Busy { .. } | CallError::TimedOut { .. } => stream.options.within,
-            CallError::ItemTimedOut { within } => within,
+            // Before a handler has begun, this error also takes a silent server.
+            CallError::ItemTimedOut { within } if wait.start > stream.called.at => within,
             _ => return false,
         };
 
         // Each try has the whole time, and only a caller that waits uses it up.
-        let may_be_retried = stream.options.retries > 0 && stream.got.is_empty();
         let is_frozen =
             run.timeline
                 .has_fault(FaultKind::Freeze, Some(stream.process.machine), wait.clone());
         let is_comparable = run.timeline.is_timed()
             && !is_frozen
-            && !may_be_retried
+            && !self.may_be_retried()
             && stream.options.reader != Reader::Impatient;
         is_comparable && wait.end > wait.start + limit + TIMER_SLACK
+    }
+
+    fn may_be_retried(&self) -> bool {
+        self.stream.options.retries > 0 && self.stream.got.is_empty()
     }
 
     fn period(&self) -> Range<Duration> {
@@ -126,7 +135,7 @@ impl Failure<'_> {
     fn may_lack_slot(&self) -> bool {
         let Self { run, streams, stream, .. } = self;
         let is_hurried = stream.options.within <= 2 * longest_transit(run);
-        if is_hurried || stream.options.retries > 0 || self.steady_servers().is_empty() {
+        if is_hurried || self.may_be_retried() || self.steady_servers().is_empty() {
             return true;
         }
 
@@ -143,7 +152,7 @@ impl Failure<'_> {
     /// Whether the handler had neither offered the next item nor ended, in time for that to arrive.
     fn may_lack_item(&self) -> bool {
         let Some(handler) = self.stream.last_source() else {
-            return self.stream.options.retries > 0 || !self.is_calm();
+            return self.may_be_retried() || !self.is_calm();
         };
 
         let next = handler.items.get(self.stream.got.len());
