@@ -52,14 +52,15 @@ impl Node {
     /// Creates a private channel, which has no name that other nodes could look up.
     ///
     /// To share the channel, send its [`Sender`] inside a message, like any other field. The sender can be cloned and
-    /// forwarded, and every process that receives it sends directly to this process.
+    /// forwarded, and every process that receives it sends directly to this process. To stream the replies to a call, use
+    /// [`serve_stream`](Self::serve_stream) instead, whose caller learns how the handler has ended.
     ///
     /// ```
-    /// # use dchan_core::{Client, Node, Sender};
-    /// # async fn example(node: Node, log: Client<Sender<String>, ()>) -> Result<(), Box<dyn std::error::Error>> {
+    /// # use dchan_core::{Node, Sender};
+    /// # async fn example(node: Node, watchers: Sender<Sender<String>>) -> Result<(), Box<dyn std::error::Error>> {
     /// let (lines, mut received) = node.channel::<String>();
     /// received.skip_unreadable();
-    /// log.call(lines).await?;
+    /// watchers.send(lines).await?;
     /// while let Some(line) = received.recv().await? {
     ///     println!("{line}");
     /// }

@@ -6,16 +6,21 @@ use std::{
     time::Duration,
 };
 
-use anyhow::Context;
-use dchan_conformance::cluster::{Entry, Message, message};
-use dchan_core::{Node, NodeId, RecvError, Sender};
+use anyhow::{Context, ensure};
+use dchan_conformance::cluster::{Entry, Message, PATIENCE, message};
+use dchan_core::{CallError, ItemError, Items, Node, NodeId, RecvError, Sender, StreamClient};
 use tokio::{sync::mpsc, task::JoinSet, time::sleep};
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::words::{Order, Said, Seen};
+use crate::words::{Order, Said, Seen, StreamState};
 
 /// Bytes of padding in a message.
 const PADDING: usize = 40;
+
+/// The service of the streams.
+const NUMBERS: &str = "numbers";
+/// How long the handler of a stream waits after each item.
+const ITEM_PAUSE: Duration = Duration::from_millis(10);
 
 /// Whoever hears what an actor says.
 pub type Say = Arc<dyn Fn(Said) + Send + Sync>;
@@ -46,6 +51,16 @@ pub async fn perform(node: Node, mut orders: mpsc::Receiver<Order>, say: Say) {
                 let metrics = node.metrics();
                 let known = metrics.namespaces.iter().find(|(name, _)| name.as_str() == namespace);
                 say(Said::Queued(namespace, known.map_or(0, |(_, known)| known.queued)));
+                Ok(())
+            }
+            Order::ServeStreams => {
+                tasks.spawn(tell_failure(serve_streams(node.clone(), say.clone()), say.clone()));
+                Ok(())
+            }
+            Order::ReadStream { count, item_within_millis } => {
+                let within = Duration::from_millis(item_within_millis);
+                let reading = read_stream(node.clone(), count, within, say.clone());
+                tasks.spawn(tell_failure(reading, say.clone()));
                 Ok(())
             }
             Order::Send { namespace, handle, count, pause_micros } => {
@@ -149,4 +164,71 @@ async fn halt(flow: Option<AbortOnDropHandle<()>>, handle: u32, say: &Say) {
         let _over = flow.await;
     }
     say(Said::Halted(handle));
+}
+
+async fn tell_failure(task: impl Future<Output = anyhow::Result<()>>, say: Say) {
+    if let Err(error) = task.await {
+        say(Said::Failed(format!("{error:#}")));
+    }
+}
+
+async fn serve_streams(node: Node, say: Say) -> anyhow::Result<()> {
+    let say_of_handlers = say.clone();
+    let handler = move |count, items| send_numbers(count, items, say_of_handlers.clone());
+    let mut server = node.serve_stream(NUMBERS, handler).at_once(1).await?;
+
+    // The list has a server as a receiver, and this node has no other.
+    let view = node.view().borrow().clone();
+    for ((name, id), _) in view.receivers.iter().filter(|(_, owner)| **owner == node.id()) {
+        say(Said::Opened(name.to_string(), *id));
+    }
+    say(Said::Stream(StreamState::Idle));
+    server.closed().await;
+    Ok(())
+}
+
+async fn send_numbers(count: u64, items: Items<u64>, say: Say) -> Result<(), ItemError> {
+    say(Said::Stream(StreamState::Running));
+    let _ended = IdleWhenDropped(say);
+    for number in 0..count {
+        items.send(number).await?;
+        sleep(ITEM_PAUSE).await;
+    }
+    Ok(())
+}
+
+/// Tells of the end of a handler, which may be cancelled.
+struct IdleWhenDropped(Say);
+
+impl Drop for IdleWhenDropped {
+    fn drop(&mut self) {
+        (self.0)(Said::Stream(StreamState::Idle));
+    }
+}
+
+/// Reads a stream, and fails if an item is missing or repeated.
+async fn read_stream(node: Node, count: u64, within: Duration, say: Say) -> anyhow::Result<()> {
+    let client: StreamClient<u64, u64> = node.stream_client(NUMBERS).await?;
+    client.wait_for_servers(1).await?;
+    let mut numbers = client.call(count).within(PATIENCE).item_within(within).await?;
+
+    let mut next = 0;
+    let end = loop {
+        let number = match numbers.recv().await {
+            Ok(Some(number)) => number,
+            Ok(None) => break StreamState::Whole,
+            Err(CallError::ItemTimedOut { .. }) => break StreamState::Stalled,
+            Err(CallError::ServerLost) => break StreamState::Lost,
+            Err(error) => return Err(error.into()),
+        };
+        ensure!(number == next, "a stream has {number} instead of {next}");
+        if next == 0 {
+            say(Said::Stream(StreamState::Running));
+        }
+        next += 1;
+    };
+
+    ensure!(end != StreamState::Whole || next == count, "a stream ends after {next} of {count}");
+    say(Said::Stream(end));
+    Ok(())
 }

@@ -3,7 +3,7 @@
 //!
 //! A [`Stage`] is a cluster of actors. An [actor](actor::perform) is a node that is told what to do
 //! ([`Order`]) and tells what happens ([`Said`]): in this process, or in one of its own, which can be
-//! killed. Each [`Scenario`] (of [`kills`] and [`partitions`]) plays on a stage and comes back with a
+//! killed. Each [`Scenario`] (of [`kills`], `streams` and [`partitions`]) plays on a stage and comes back with a
 //! [`Score`]: what was lost, repeated, reordered and unknown, and how long it took to heal.
 
 pub mod actor;
@@ -18,6 +18,8 @@ mod process;
 mod score;
 mod sockets;
 mod stage;
+#[cfg(unix)]
+pub mod streams;
 mod switch;
 mod table;
 mod words;
@@ -28,7 +30,7 @@ pub use score::Score;
 pub use stage::Stage;
 pub use switch::Switch;
 pub use table::Table;
-pub use words::{Order, Said, Seen};
+pub use words::{Order, Said, Seen, StreamState};
 
 /// Logs to stderr what `RUST_LOG` asks for, or what goes wrong. It may be called again.
 pub fn log(default: &str) {

@@ -105,6 +105,8 @@ impl Scenario {
             "sender killed" => kills::sender,
             "all killed at once" => kills::all,
             "random kills" => kills::random,
+            #[cfg(unix)]
+            "ends of a stream frozen and killed" => crate::streams::frozen_and_killed,
         ];
         let partitions = scenarios![Network:
             "majority and minority" => partitions::minority,

@@ -14,7 +14,7 @@ use tokio::{sync::mpsc, task::AbortHandle, time::Instant};
 
 use crate::{
     process::ActorProcess,
-    words::{Order, Said, Seen},
+    words::{Order, Said, Seen, StreamState},
 };
 
 /// One life of an actor.
@@ -84,6 +84,8 @@ pub(crate) struct Told {
     /// When the last message of a handle came.
     pub(crate) last: HashMap<u32, Instant>,
     pub(crate) halted: HashSet<u32>,
+    /// The state of the last stream that it has served or read.
+    pub(crate) stream: Option<StreamState>,
     pub(crate) failed: Vec<String>,
     pause: Pause,
 }
@@ -156,6 +158,7 @@ impl Notes {
             Said::View(seen) => told.seen = seen,
             Said::Linked(peers) => told.linked = peers,
             Said::Connected(count) => told.connected = count,
+            Said::Stream(state) => told.stream = Some(state),
             Said::Failed(reason) => told.failed.push(reason),
         }
     }

@@ -44,6 +44,37 @@ pub enum Order {
         /// The channel.
         namespace: String,
     },
+    /// Serve streams of numbers, one at a time.
+    ServeStreams,
+    /// Read a stream of numbers to its end.
+    ReadStream {
+        /// How many items it has.
+        count: u64,
+        /// How long to wait for each.
+        item_within_millis: u64,
+    },
+}
+
+/// How far a stream is, at its caller or its server.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StreamState {
+    /// The server is open, and runs no handler.
+    Idle,
+    /// The handler has begun, or the first item has come.
+    Running,
+    /// All items have come, and then the end.
+    Whole,
+    /// An item has not come in time.
+    Stalled,
+    /// The server is lost.
+    Lost,
+}
+
+impl StreamState {
+    fn named(name: &str) -> Option<Self> {
+        let all = [Self::Idle, Self::Running, Self::Whole, Self::Stalled, Self::Lost];
+        all.into_iter().find(|state| format!("{state:?}") == name)
+    }
 }
 
 /// What an actor tells.
@@ -69,6 +100,8 @@ pub enum Said {
     Linked(BTreeSet<NodeId>),
     /// How many connections the node has, if the kernel does not know.
     Connected(usize),
+    /// The stream that it serves or reads has changed.
+    Stream(StreamState),
     /// Something went wrong.
     Failed(String),
 }
@@ -107,6 +140,10 @@ impl fmt::Display for Order {
             Self::Halt { handle } => write!(f, "halt {handle}"),
             Self::Ledger { namespace } => write!(f, "ledger {namespace}"),
             Self::Queued { namespace } => write!(f, "queued {namespace}"),
+            Self::ServeStreams => write!(f, "serve-streams"),
+            Self::ReadStream { count, item_within_millis } => {
+                write!(f, "read-stream {count} {item_within_millis}")
+            }
         }
     }
 }
@@ -131,6 +168,10 @@ impl FromStr for Order {
             "halt" => Self::Halt { handle: words.parse()? },
             "ledger" => Self::Ledger { namespace: words.parse()? },
             "queued" => Self::Queued { namespace: words.parse()? },
+            "serve-streams" => Self::ServeStreams,
+            "read-stream" => {
+                Self::ReadStream { count: words.parse()?, item_within_millis: words.parse()? }
+            }
             other => bail!("an unknown order: {other}"),
         })
     }
@@ -166,6 +207,7 @@ impl fmt::Display for Said {
                 peers.iter().try_for_each(|id| write!(f, " {}", id.0))
             }
             Self::Connected(count) => write!(f, "connected {count}"),
+            Self::Stream(state) => write!(f, "stream {state:?}"),
             Self::Failed(reason) => write!(f, "failed {}", reason.replace('\n', " ")),
         }
     }
@@ -221,6 +263,9 @@ impl FromStr for Said {
                 Self::Linked(peers.collect::<Result<_, _>>()?)
             }
             "connected" => Self::Connected(words.parse()?),
+            "stream" => {
+                Self::Stream(StreamState::named(words.word()?).context("an unknown state")?)
+            }
             other => bail!("an unknown word: {other}"),
         })
     }

@@ -18,6 +18,8 @@ mod handover;
 mod leaks;
 mod memory;
 mod missable;
+mod private_channels;
 mod raft;
 mod slow_list;
 mod storms;
+mod streams;

@@ -45,6 +45,27 @@ impl Tenures {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_shutdown_loses_the_private_sender_of_the_task() {
+    let cluster = Cluster::start(2).founders(1).await;
+    let holder = cluster.node(1);
+    let from = holder.id();
+    let task = async move |_| {
+        let mut senders = holder.receiver::<crate::Sender<u32>>("senders").await.unwrap();
+        let sender = senders.recv().await.unwrap().unwrap();
+        sender.send(1).await.unwrap();
+        pending::<Result<(), String>>().await
+    };
+    cluster.spawn(1, cluster.node(1).singleton("s").run(task));
+
+    let (sender, mut numbers) = cluster.node(0).channel::<u32>();
+    cluster.node(0).sender("senders").await.unwrap().send(sender).await.unwrap();
+    assert_eq!(numbers.recv().await, Ok(Some(1)));
+    cluster.node(1).shutdown().await.unwrap();
+    assert_eq!(numbers.recv().await, Err(crate::RecvError::SenderLost { from }));
+    assert_eq!(numbers.recv().await, Ok(None));
+}
+
+#[tokio::test(start_paused = true)]
 async fn it_moves_in_time_after_a_shutdown_a_partition_and_a_kill() {
     let cluster = Cluster::start(7).founders(3).await;
     let tenures = Tenures::default();

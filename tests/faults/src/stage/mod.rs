@@ -165,7 +165,7 @@ impl Stage {
         self.seats[at].player.as_ref().unwrap_or_else(|| panic!("{at} is not there"))
     }
 
-    fn order(&mut self, at: usize, order: Order) {
+    pub(crate) fn order(&mut self, at: usize, order: Order) {
         let player = self.seats[at].player.as_mut();
         player.unwrap_or_else(|| panic!("{at} is not there")).order(order);
     }
