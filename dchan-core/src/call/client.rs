@@ -25,7 +25,7 @@ use super::{
     error::{error_of, with_tags},
     given_up::Reporter,
     pending::Options,
-    retries::RetryBudget,
+    retries::{RetryBudget, Tried},
     scatter_gather::Reply,
 };
 use crate::{
@@ -242,13 +242,20 @@ where
 
         let mut retries_left = retries;
         let mut earlier_error = None;
-        let accepted_by = Mutex::default();
+        let mut tried = Tried::default();
         loop {
             // Sending consumes the request, so the copy for a retry is made first.
             let next = copy(&request);
+            let accepted_by = [Mutex::default(), Mutex::default()];
             let answer = match hedge_after {
-                Some(delay) => self.ask_hedged([request, copy(&next)], &settings, delay).await,
-                None => self.ask(request, &settings, Destination::Any, &accepted_by).await,
+                Some(delay) => {
+                    let requests = [request, copy(&next)];
+                    self.ask_hedged(requests, &settings, delay, &tried, &accepted_by).await
+                }
+                None => {
+                    let destination = tried.destination(self.sender.router());
+                    self.ask(request, &settings, destination, &accepted_by[0]).await
+                }
             };
             let error = match answer {
                 Ok(answer) => return Ok(answer),
@@ -261,6 +268,9 @@ where
                 return Err(error.combine(earlier_error));
             }
 
+            for server in accepted_by.into_iter().filter_map(Mutex::into_inner) {
+                tried.add(server);
+            }
             retries_left -= 1;
             earlier_error = Some(error);
             request = next;
@@ -275,14 +285,14 @@ where
         [first_request, second_request]: [Req; 2],
         settings: &CallSettings,
         delay: Duration,
+        tried: &Tried,
+        [first_server, second_server]: &[Mutex<Option<Target>>; 2],
     ) -> Result<Resp, CallError> {
-        let first_server = Mutex::default();
-        let second_server = Mutex::default();
-
-        let first = self.ask(first_request, settings, Destination::Any, &first_server);
+        let router = self.sender.router();
+        let first = self.ask(first_request, settings, tried.destination(router), first_server);
         let second = async {
             // While the first request still waits for a server, the second would only queue behind it.
-            let Target { receiver: slow_server, .. } = loop {
+            let slow_server = loop {
                 sleep(delay.max(MIN_HEDGE_DELAY)).await;
                 let accepted_by = *first_server.lock();
                 if let Some(server) = accepted_by {
@@ -294,8 +304,8 @@ where
                 // The first request alone decides the call.
                 return std::future::pending().await;
             }
-            let others = Destination::Except(vec![slow_server]);
-            self.ask(second_request, settings, others, &second_server).await
+            let others = tried.destination_beside(slow_server, router);
+            self.ask(second_request, settings, others, second_server).await
         };
 
         match select(Box::pin(first), Box::pin(second)).await {
@@ -393,6 +403,10 @@ where
 
         let answer = self.answer_to(&mut call).await;
         call.update_breaker(answer.as_ref().err());
+        if answer.is_err() {
+            // The request may have been rerouted, and a retry must avoid the server at which it has failed.
+            *accepted_by.lock() = call.receipt.target();
+        }
         answer
     }
 

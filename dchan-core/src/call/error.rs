@@ -194,6 +194,8 @@ pub struct QuorumError<Resp> {
     pub uncounted: usize,
     /// The errors of the servers that failed to answer.
     pub errors: Vec<(NodeId, CallError)>,
+    /// The servers that had neither answered nor failed when the quorum became impossible.
+    pub unanswered: Vec<NodeId>,
     pub(super) invalid: Option<InvalidQuorum>,
 }
 
@@ -210,13 +212,14 @@ impl<Resp> fmt::Debug for QuorumError<Resp> {
             .field("answers", &self.answers.len())
             .field("uncounted", &self.uncounted)
             .field("errors", &self.errors)
+            .field("unanswered", &self.unanswered)
             .finish()
     }
 }
 
 impl<Resp> fmt::Display for QuorumError<Resp> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { needed, servers, answers, uncounted, errors, invalid } = self;
+        let Self { needed, servers, answers, uncounted, errors, unanswered, invalid } = self;
         if let Some(invalid) = invalid {
             return write!(f, "{invalid}");
         }
@@ -226,10 +229,23 @@ impl<Resp> fmt::Display for QuorumError<Resp> {
             write!(f, ", of which {uncounted} did not count")?;
         }
         write!(f, ": expected {needed}")?;
-        if let Some((node, error)) = errors.first() {
-            write!(f, " (node {node}: {error})")?;
+        if errors.is_empty() {
+            return Ok(());
         }
-        Ok(())
+
+        // The first error is often that of a server which has left, and the last one that of the slow server.
+        let mut reasons = Vec::new();
+        for (node, error) in errors {
+            reasons.push(match error {
+                // Its own text speaks of all servers.
+                CallError::Busy { within, .. } => {
+                    format!("node {node}: busy or out of reach for {within:?}")
+                }
+                error => format!("node {node}: {error}"),
+            });
+        }
+        reasons.extend(unanswered.iter().map(|node| format!("node {node}: no answer yet")));
+        write!(f, " ({})", reasons.join("; "))
     }
 }
 
@@ -241,7 +257,10 @@ pub(super) enum InvalidQuorum {
     #[error("this node knows of no server of {}", quoted(.name))]
     NoServer { name: String },
     /// Among more servers than the quorum was computed for, two quorums may not overlap.
-    #[error("this node knows of more servers ({known}) than `out_of({max_servers})` allows")]
+    #[error(
+        "this node knows of more servers ({known}) than `out_of({max_servers})` allows: \
+         stop a server before its successor starts"
+    )]
     TooManyServers { known: usize, max_servers: usize },
     #[error("a quorum of {} needs {needed} servers, but this node knows of only {known}", quoted(.name))]
     TooFewServers { name: String, known: usize, needed: usize },

@@ -1,7 +1,14 @@
-//! The retry budget, which keeps retries from multiplying the load on a failing service.
+//! Where the retries of a call go, and the retry budget, which keeps them from multiplying the load on a failing
+//! service (rule `call-retry`).
 
 use parking_lot::Mutex;
 use tokio::time::{Duration, Instant};
+
+use crate::{
+    ReceiverId,
+    lane::{Destination, Target},
+    router::Router,
+};
 
 /// The budget allows one retry per this many calls, plus [`FREE_RETRIES_PER_SECOND`] retries per second.
 const CALLS_PER_RETRY: u32 = 5;
@@ -9,6 +16,43 @@ const CALLS_PER_RETRY: u32 = 5;
 const FREE_RETRIES_PER_SECOND: u32 = 10;
 /// The maximum number of calls that can be saved up for later retries.
 const MAX_SAVED_CALLS: u32 = 100 * CALLS_PER_RETRY;
+
+/// The servers that have had a request of one call.
+#[derive(Debug, Default)]
+pub(super) struct Tried(Vec<ReceiverId>);
+
+impl Tried {
+    /// Records a server that has accepted a request.
+    pub(super) fn add(&mut self, server: Target) {
+        if !self.0.contains(&server.receiver) {
+            self.0.push(server.receiver);
+        }
+    }
+
+    /// Returns the servers for the next request: those that were not tried or, if none of them is usable, all.
+    pub(super) fn destination(&self, router: &Router) -> Destination {
+        if self.0.is_empty() {
+            return Destination::Any;
+        }
+
+        let untried = Destination::Except(self.0.clone());
+        if router.has_usable_server(&untried) {
+            untried
+        } else {
+            Destination::Any
+        }
+    }
+
+    /// As [`destination`](Self::destination), for a hedge, which never goes to the `slow` server.
+    pub(super) fn destination_beside(&self, slow: Target, router: &Router) -> Destination {
+        let untried = Destination::Except([&self.0[..], &[slow.receiver]].concat());
+        if router.has_usable_server(&untried) {
+            untried
+        } else {
+            Destination::Except(vec![slow.receiver])
+        }
+    }
+}
 
 /// Limits how often the calls of one client are retried.
 #[derive(Debug)]
@@ -34,6 +78,13 @@ impl RetryBudget {
     pub(super) fn on_call(&self) {
         let mut state = self.0.lock();
         state.saved_calls = (state.saved_calls + 1).min(MAX_SAVED_CALLS);
+    }
+
+    /// As [`try_spend`](Self::try_spend), for a stream that has stalled, after its router has
+    /// [learnt](Router::on_call_stalled) of that. The retry is free while another server is healthy: all streams at a
+    /// hung server stall together, and its breaker already keeps their number from growing.
+    pub(super) fn try_spend_after_stall(&self, router: &Router) -> bool {
+        router.is_failing_over() || self.try_spend()
     }
 
     /// Charges one retry to the budget. Returns `false` if the budget is exhausted.

@@ -78,6 +78,8 @@ enum Stragglers {
 /// for one server may use a quarter of it, and each counts with its encoded size plus about 1 KiB. A request that finds
 /// no room, times out or loses its server is given up. The node
 /// [counts](crate::Metrics::quorum_requests_given_up) that, and logs a warning for each such server once a minute.
+///
+/// That is right for writes. For reads, use [`cancel_rest`](Self::cancel_rest).
 #[must_use = "servers are asked when this is awaited"]
 pub struct Answers<Resp, const HAS_TOTAL: bool = false> {
     gathering: Gathering<Resp>,
@@ -110,6 +112,7 @@ struct Gathering<Resp> {
     within: Option<Duration>,
     /// The number of servers, if the caller has set it.
     out_of: Option<usize>,
+    stragglers: Stragglers,
     /// Shared with each call. Once it is set, dropping a call does not cancel its handler.
     is_quorum_decided: Arc<AtomicBool>,
 }
@@ -140,6 +143,7 @@ impl<Resp: Send + 'static> Answers<Resp> {
             asked: FuturesUnordered::new(),
             within: None,
             out_of: None,
+            stragglers: Stragglers::LetFinish,
             is_quorum_decided: Arc::default(),
         };
         Self { gathering }
@@ -156,7 +160,8 @@ impl<Resp: Send + 'static, const HAS_TOTAL: bool> Answers<Resp, HAS_TOTAL> {
     /// Sets the total number of servers on which [`majority`](Self::majority) and [`all`](Self::all) are based.
     ///
     /// Two callers can know of different servers, so only majorities of a fixed number are sure to overlap. If the node
-    /// knows of more than `servers` servers, both methods fail without sending the request.
+    /// knows of more than `servers` servers, both methods fail without sending the request. So replace servers one at a
+    /// time, and stop the old one before its successor starts.
     pub fn out_of(mut self, servers: usize) -> Answers<Resp, true> {
         self.gathering.out_of = Some(servers);
         Answers { gathering: self.gathering }
@@ -179,6 +184,23 @@ impl<Resp: Send + 'static, const HAS_TOTAL: bool> Answers<Resp, HAS_TOTAL> {
         self
     }
 
+    /// Makes [`majority`](Self::majority), [`at_least`](Self::at_least) and [`all`](Self::all) cancel the remaining
+    /// requests when they return, as [`first`](Self::first) does.
+    ///
+    /// Use it for reads. Otherwise a [slow server](Self#slow-servers) works through reads that nobody waits for, and is
+    /// far behind when a quorum needs it. Do not use it for writes, which a slow server would miss.
+    ///
+    /// ```
+    /// # use dchan_core::{Client, QuorumError};
+    /// # async fn example(reads: Client<String, u64>) -> Result<(), QuorumError<u64>> {
+    /// let versions = reads.call_all("key".into()).out_of(3).cancel_rest().majority().await?;
+    /// # Ok(()) }
+    /// ```
+    pub fn cancel_rest(mut self) -> Self {
+        self.gathering.stragglers = Stragglers::Cancel;
+        self
+    }
+
     /// Returns the number of servers set with [`out_of`](Self::out_of) or, by default, the number that this node knows
     /// of.
     pub fn servers(&self) -> usize {
@@ -192,13 +214,14 @@ impl<Resp: Send + 'static, const HAS_TOTAL: bool> Answers<Resp, HAS_TOTAL> {
     /// Returns a [`QuorumError`] if no server answers.
     pub async fn first(mut self) -> Result<(NodeId, Resp), QuorumError<Resp>> {
         self.gathering.counts.get_or_insert_with(|| Box::new(|_| true));
-        let mut answers = self.gathering.gather(1, usize::MAX, Stragglers::Cancel).await?;
+        let mut answers = self.cancel_rest().gathering.gather(1, usize::MAX).await?;
         // `gather` returns an error unless there is an answer.
         Ok(answers.remove(0))
     }
 
     /// Waits for answers that [count](Self#what-counts) from more than half of the servers (a quorum). The other servers
-    /// [still get the request](Self#slow-servers), and their handlers may finish until the timeout.
+    /// [still get the request](Self#slow-servers), and their handlers may finish until the timeout, unless
+    /// [`cancel_rest`](Self::cancel_rest) is set.
     ///
     /// It compiles only after [`out_of`](Self::out_of):
     ///
@@ -217,18 +240,19 @@ impl<Resp: Send + 'static, const HAS_TOTAL: bool> Answers<Resp, HAS_TOTAL> {
         Self: HasTotal,
     {
         let servers = self.servers();
-        self.gathering.gather(servers / 2 + 1, servers, Stragglers::LetFinish).await
+        self.gathering.gather(servers / 2 + 1, servers).await
     }
 
     /// Waits for answers that [count](Self#what-counts) from `needed` servers. The other servers
-    /// [still get the request](Self#slow-servers), and their handlers may finish until the timeout.
+    /// [still get the request](Self#slow-servers), and their handlers may finish until the timeout, unless
+    /// [`cancel_rest`](Self::cancel_rest) is set.
     ///
     /// # Errors
     ///
     /// Returns a [`QuorumError`] as soon as so many calls have failed that `needed` answers are impossible. Fails
     /// immediately if this node knows of too few servers, or if `needed` is 0.
     pub async fn at_least(self, needed: usize) -> Result<Vec<(NodeId, Resp)>, QuorumError<Resp>> {
-        self.gathering.gather(needed, usize::MAX, Stragglers::LetFinish).await
+        self.gathering.gather(needed, usize::MAX).await
     }
 
     /// Waits for answers that [count](Self#what-counts) from all servers: as many as were set with
@@ -240,7 +264,7 @@ impl<Resp: Send + 'static, const HAS_TOTAL: bool> Answers<Resp, HAS_TOTAL> {
     /// different number than was set with [`out_of`](Self::out_of).
     pub async fn all(self) -> Result<Vec<(NodeId, Resp)>, QuorumError<Resp>> {
         let servers = self.servers();
-        self.gathering.gather(servers, servers, Stragglers::LetFinish).await
+        self.gathering.gather(servers, servers).await
     }
 }
 
@@ -267,7 +291,6 @@ impl<Resp: Send + 'static> Gathering<Resp> {
         mut self,
         needed: usize,
         max_servers: usize,
-        stragglers: Stragglers,
     ) -> Result<Vec<(NodeId, Resp)>, QuorumError<Resp>> {
         let servers = self.servers();
         let known = self.targets.len();
@@ -292,7 +315,7 @@ impl<Resp: Send + 'static> Gathering<Resp> {
         }
 
         // This comes only now: if the caller drops the future while it waits, all handlers must be cancelled.
-        if stragglers == Stragglers::LetFinish {
+        if self.stragglers == Stragglers::LetFinish {
             self.leave_stragglers();
         }
 
@@ -300,12 +323,17 @@ impl<Resp: Send + 'static> Gathering<Resp> {
             return Ok(answers);
         }
 
+        let has_failed = |node| errors.iter().any(|(failed, _)| *failed == node);
+        let unanswered = self.unanswered.iter().map(|(server, ..)| server.node);
+        let unanswered = unanswered.filter(|node| !has_failed(*node)).collect();
+
         let mut error = QuorumError {
             needed,
             servers: servers.max(known),
             answers,
             uncounted: uncounted.len(),
             errors,
+            unanswered,
             invalid,
         };
         error.answers.extend(uncounted);

@@ -463,14 +463,19 @@ impl Core {
         }
     }
 
-    /// See [`Lanes::due`].
+    /// Returns what is [due](Lanes::due) in a lane, behind the load of its server if that is due too.
     pub(crate) fn due(
         &mut self,
         account: AccountId,
         id: LaneId,
         connection: ConnectionNumber,
     ) -> Vec<Control> {
-        self.lanes.due(account, id, connection)
+        let mut due = self.lanes.due(account, id, connection);
+        if let Some(load) = self.worker.load_reports.take_due(account, connection) {
+            // The client must know the load when the credit lets it choose a server.
+            due.insert(0, Control::Load(id, load));
+        }
+        due
     }
 
     /// Handles a `Want`: the sending node returns credit, requests some, or asks for an early acknowledgement.

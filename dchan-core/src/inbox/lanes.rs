@@ -394,6 +394,16 @@ impl Lanes {
         }
     }
 
+    /// Makes the writer fetch what is [due](Self::due) in a lane from another node, even without new acknowledgements.
+    pub(super) fn wake_writer(&mut self, account: AccountId) {
+        if let Some(lane) = self.open.get(&account)
+            && let Source::Remote { lane: id, upstream, .. } = lane.source()
+        {
+            let connection = lane.inbound.connection();
+            self.effects.push(Effect::SendCredit(upstream.clone(), connection, *id));
+        }
+    }
+
     /// As [`send_credit`](Self::send_credit), for a worker whose further outcomes can share the report.
     #[inline]
     pub(super) fn send_report(&mut self, account: AccountId) {

@@ -26,6 +26,7 @@ mod job;
 mod lane_jobs;
 mod lanes;
 mod large_requests;
+mod load_reports;
 mod missed;
 mod senders;
 mod source;

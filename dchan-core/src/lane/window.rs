@@ -160,6 +160,11 @@ impl Window {
         self.stored
     }
 
+    /// Returns what has arrived in one lane and is not taken.
+    pub(crate) fn untaken(&self, id: AccountId) -> Volume {
+        self.accounts.get(&id).map(Account::untaken).unwrap_or_default()
+    }
+
     /// Adds a lane, which gets no credit before [`attach`](Self::attach).
     pub(crate) fn add(&mut self) -> AccountId {
         let id = self.next_id;
@@ -205,8 +210,7 @@ impl Window {
         self.detach(id);
 
         // The messages that nobody will take count as taken, which frees their credit.
-        let untaken = self.accounts.get(&id).map(Account::untaken).unwrap_or_default();
-        self.on_taken(id, untaken);
+        self.on_taken(id, self.untaken(id));
 
         self.accounts.remove(&id);
         self.credit_waiters.retain(|waiter| *waiter != id);

@@ -298,6 +298,7 @@ impl IncomingLanes {
             return;
         };
 
+        let mut needs_load_task = false;
         inbox.with(|core| match notice {
             Notice::Missed { stream, next } => core.on_next_broadcast(account, stream, next),
             Notice::Unlisted => {
@@ -306,9 +307,14 @@ impl IncomingLanes {
             }
             Notice::BlockedByPermits { limit } => core.on_blocked_by_permits(account, limit),
             Notice::Senders(fates) => core.on_sender_fates(account, fates),
+            Notice::FollowLoad => needs_load_task = core.follow_load(account, connection),
             // Handled above.
             Notice::View(_) => {}
         });
+
+        if needs_load_task {
+            self.shared.spawn_until_stopped(inbox.report_load());
+        }
     }
 
     /// Handles a frame of a lane that is not in the table. That is a violation, unless the frame has merely come late.

@@ -31,7 +31,9 @@ pub(crate) use accept::serve_listener;
 pub(crate) use calls::serve_calls;
 pub(crate) use late::LATE_JOBS_KEPT;
 pub use name_probe::{Answerer, probe_name, resolve};
-pub(crate) use out_lane::{Ahead, LaneOwner, Missing, OutLane, OutLaneState, StreamPart, TakeBack};
+pub(crate) use out_lane::{
+    Ahead, LaneOwner, Missing, OutLane, OutLaneState, ServerLoad, Slot, StreamPart, TakeBack,
+};
 pub use peer::{Outage, PROXIED_TAG};
 pub(crate) use peer::{Peer, stop_lane};
 pub(crate) use registry::Peers;

@@ -16,6 +16,7 @@ mod attachment;
 mod broadcasts;
 mod events;
 mod load;
+mod server_load;
 
 use std::{
     fmt,
@@ -29,7 +30,12 @@ use tokio::time::sleep;
 use self::{
     admission::CountedCredit, attachment::Attachment, broadcasts::LaneBroadcasts, load::KnownLoad,
 };
-pub(crate) use self::{admission::Missing, ahead::Ahead, broadcasts::StreamPart};
+pub(crate) use self::{
+    admission::Missing,
+    ahead::Ahead,
+    broadcasts::StreamPart,
+    server_load::{ServerLoad, Slot},
+};
 use super::{Peer, Source, shared::ViewSync};
 use crate::{
     LaneId, NodeId, ReceiverId,
@@ -68,6 +74,10 @@ pub(crate) trait LaneOwner: Send + Sync {
     fn presumed_gone(&self, lane: &Arc<OutLane>);
     /// Whether the owner has sent broadcasts. The next one may then have to wait for any of its lanes.
     fn has_broadcast(&self) -> bool {
+        false
+    }
+    /// Whether the owner chooses among servers by their busy slots, which these must then report (rule `call-load`).
+    fn follows_load(&self) -> bool {
         false
     }
 }
@@ -118,6 +128,8 @@ pub(crate) struct OutLaneState {
     pub(super) is_in_idle_list: bool,
     /// The receiver has left the view, which is why the lane ends.
     pub(crate) is_unlisted: bool,
+    /// See [`LaneOwner::follows_load`].
+    follows_load: bool,
 }
 
 impl fmt::Debug for OutLane {
@@ -175,7 +187,8 @@ impl OutLaneState {
         !self.attachment.queued
             && self.attachment.connection != ConnectionNumber::NONE
             && (self.lane.has_frames_for(self.attachment.connection)
-                || self.untold_stream().is_some())
+                || self.untold_stream().is_some()
+                || self.must_ask_for_load())
     }
 }
 
@@ -183,6 +196,7 @@ impl OutLane {
     /// Creates a lane without a connection: [`attach`](Self::attach) attaches it.
     pub(super) fn new(lane: Outbound, peer: &Arc<Peer>, owner: Weak<dyn LaneOwner>) -> Arc<Self> {
         let shared = &peer.shared;
+        let follows_load = owner.upgrade().is_some_and(|owner| owner.follows_load());
         Arc::new_cyclic(|me: &Weak<Self>| Self {
             id: lane.id,
             receiver: lane.receiver,
@@ -203,6 +217,7 @@ impl OutLane {
                 source: None,
                 is_in_idle_list: false,
                 is_unlisted: false,
+                follows_load,
             }),
         })
     }

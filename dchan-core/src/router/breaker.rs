@@ -5,6 +5,9 @@
 //! a *trial* (half-open). If the trial fails, the next pause is twice as long, up to a limit. Any success closes the
 //! breaker.
 //!
+//! A stream that *stalls* has cost its caller a whole timeout, so one is enough to open the breaker. That pause is served
+//! in full: the server's older streams may still end well, and say nothing about new ones.
+//!
 //! A receiver is *healthy* if it is connected and its breaker is closed. Senders *skip* a paused receiver only while a
 //! healthy one exists. Without one, the least bad receiver gets the messages, so a pause never delays a message.
 //!
@@ -77,17 +80,35 @@ struct Record {
     /// The end of the last pause or, during a trial, the time at which another trial may start.
     until: Instant,
     is_on_trial: bool,
+    /// A stall has begun or prolonged the present pause.
+    has_stalled: bool,
     /// How many jobs the worker had done at its last failure. A higher count shows that it has succeeded since.
     done: u64,
 }
 
 impl Record {
     fn new(done: u64, now: Instant) -> Self {
-        Self { failures: 0, pauses: 0, until: now, is_on_trial: false, done }
+        Self { failures: 0, pauses: 0, until: now, is_on_trial: false, has_stalled: false, done }
     }
 
     fn is_paused(&self, now: Instant) -> bool {
         self.pauses > 0 && now < self.until
+    }
+
+    /// Whether the receiver is paused and not on trial, so that all its messages were started before the pause.
+    fn is_resting(&self, now: Instant) -> bool {
+        self.is_paused(now) && !self.is_on_trial
+    }
+
+    /// Begins the next pause, and returns its length.
+    fn pause(&mut self, now: Instant) -> Duration {
+        self.pauses = self.pauses.saturating_add(1);
+        self.is_on_trial = false;
+        self.has_stalled = false;
+
+        let pause = PAUSES.after(self.pauses);
+        self.until = now + pause;
+        pause
     }
 }
 
@@ -126,8 +147,7 @@ impl Breaker {
         // The count is lower than before if the worker has a new lane, which counts from 0.
         record.done = done;
 
-        if record.is_paused(now) && !record.is_on_trial {
-            // The failed message was started before the pause.
+        if record.is_resting(now) {
             return None;
         }
         record.failures = record.failures.saturating_add(count);
@@ -135,11 +155,25 @@ impl Breaker {
             return None;
         }
 
-        record.pauses = record.pauses.saturating_add(1);
-        record.is_on_trial = false;
-        let pause = PAUSES.after(record.pauses);
-        record.until = now + pause;
-        Some(pause)
+        Some(record.pause(now))
+    }
+
+    /// Pauses a server at which a stream has stalled. Returns the pause, unless the present one has only begun again.
+    pub(super) fn on_stall(&self, server: ReceiverId, now: Instant) -> Option<Duration> {
+        let mut failing = self.failing.lock();
+        self.has_failures.store(true, Relaxed);
+        let record = failing.receivers.entry(server).or_insert_with(|| Record::new(0, now));
+
+        let new_pause = if record.is_resting(now) {
+            // The caller may try again at once, and must not become the trial.
+            record.until = now + PAUSES.after(record.pauses);
+            None
+        } else {
+            Some(record.pause(now))
+        };
+        record.failures = record.failures.max(FAILURE_THRESHOLD);
+        record.has_stalled = true;
+        new_pause
     }
 
     /// Forgets the failures of a receiver that has succeeded. For a worker, `done` is the number of jobs that it has
@@ -153,6 +187,9 @@ impl Breaker {
             && done <= record.done
         {
             record.done = done;
+            return;
+        }
+        if record.has_stalled && record.is_resting(Instant::now()) {
             return;
         }
 

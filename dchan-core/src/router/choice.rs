@@ -16,9 +16,13 @@ use crate::{NodeId, View, config::SizeLimit};
 pub enum Pick {
     /// Chooses each receiver in turn. This is the default for senders.
     RoundRobin,
-    /// Chooses the receiver with the fewest outstanding items from this node: messages that are not taken, jobs that
-    /// are not done, or calls that are not answered. By default, clients compare only two servers instead of all, which
-    /// is cheaper and balances calls nearly as well.
+    /// For a sender, chooses the receiver with the fewest outstanding items from this node: messages that are not
+    /// taken, or jobs that are not done.
+    ///
+    /// For a client, chooses the server with the fewest busy slots, whoever has filled them. Each server reports that
+    /// number to such clients when it changes, at most every 20 ms. This suits long calls and streams from several
+    /// processes. By default, a client counts only its own calls and compares only two servers, which is cheaper and
+    /// balances short calls nearly as well.
     LeastBusy,
     /// Chooses a receiver at random.
     Random,

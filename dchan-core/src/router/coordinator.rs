@@ -41,7 +41,7 @@ use super::{
     keys::{Keys, SlotLanes},
     lanes::Lanes,
     receivers::{Receivers, Routes},
-    selection::{Balancer, LaneWriter},
+    selection::{Balancer, LaneWriter, Patience},
     taps::Taps,
     timer::Timer,
 };
@@ -86,6 +86,7 @@ pub(crate) struct Router {
     // ---- waiting ----
     line: Line,
     request_order: RequestOrder,
+    patience: Patience,
     broadcast_turns: BroadcastTurns,
     /// Held while a call to all servers places its requests, so that all servers get such calls in one order. It is
     /// locked before anything else.
@@ -166,6 +167,7 @@ impl Router {
             has_dropped_letters: AtomicBool::new(false),
             line: Line::new(),
             request_order: RequestOrder::default(),
+            patience: Patience::default(),
             broadcast_turns: BroadcastTurns::new(),
             scattering: Mutex::new(()),
             changes: Changes::default(),

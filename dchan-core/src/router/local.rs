@@ -48,7 +48,7 @@ use crate::{
     id::JobOrigin,
     inbox::{AckUrgency, AnnouncedType, Body, Core, Inbox, LocalSender},
     lane::{AccountId, Content, Copied, Encoding, Ledger, Message, Meta, Outcome, Returned},
-    peers::Ahead,
+    peers::{Ahead, ServerLoad, Slot},
     wire::{Flags, NackReason, NextBroadcast, ReceiverKind},
 };
 
@@ -158,6 +158,21 @@ impl LocalLane {
     /// How many messages the lane may accept now, besides those for which permits hold credit.
     pub(super) fn credit(&self) -> u64 {
         self.inbox.with_deferred_effects(|core| self.credit_in(core))
+    }
+
+    /// Returns the load of the lane's server, which needs no report within a process. Requests nothing.
+    pub(super) fn server_load(&self) -> ServerLoad {
+        self.inbox.read(|core| {
+            let busy = core.busy_slots();
+            let slot = if self.credit_in(core) > 0 {
+                Slot::Lent
+            } else if self.is_open() && busy < core.slots() {
+                Slot::Expected
+            } else {
+                Slot::Missing
+            };
+            ServerLoad { busy, slot }
+        })
     }
 
     /// Whether the lane may accept a message now. If not, requests credit from its receiver.

@@ -2,6 +2,7 @@
 //! [`Outgoing`] message into one. They touch only the lanes that they are given.
 
 mod balancer;
+mod least_busy;
 mod open_call;
 mod outgoing;
 mod reserved;
@@ -9,6 +10,7 @@ mod writer;
 
 pub(super) use self::{
     balancer::Balancer,
+    least_busy::Patience,
     outgoing::Put,
     writer::{LaneWriter, is_named, try_begin_type},
 };

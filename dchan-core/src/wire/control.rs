@@ -71,6 +71,26 @@ pub(crate) enum Control {
     Tree(TreeNote),
     /// As [`Notice::View`](super::Notice::View), for the reports that follow.
     View(Version),
+    /// How busy the server of a lane is. Only lanes that have [asked](super::Notice::FollowLoad) get this.
+    Load(LaneId, Load),
+}
+
+/// The busy slots of a server, as it reports them to one lane (rule `call-load`).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Load {
+    /// How many slots the server has.
+    pub(crate) slots: u64,
+    pub(crate) busy: Busy,
+}
+
+/// The number of a server's slots that requests occupy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Busy {
+    /// The slots that the requests of all lanes occupied, when `arrived` requests of this lane had arrived.
+    Total { slots: u64, arrived: u64 },
+    /// The slots that other lanes occupy. The requests of this lane come and go faster than reports, so the client
+    /// knows their number better.
+    Others { slots: u64 },
 }
 
 /// The kind of a receiver, which decides which broadcasts it gets.
@@ -278,9 +298,8 @@ impl Control {
             Self::Closed(closed) => Some(closed.lane),
             Self::Report(report) => Some(report.lane),
             Self::LateDone(late) => Some(late.lane),
-            Self::Reclaim(lane) | Self::Stop(lane) | Self::NotFound(lane) | Self::Kind(lane, _) => {
-                Some(*lane)
-            }
+            Self::Reclaim(lane) | Self::Stop(lane) | Self::NotFound(lane) => Some(*lane),
+            Self::Kind(lane, _) | Self::Load(lane, _) => Some(*lane),
             _ => None,
         }
     }

@@ -79,6 +79,8 @@ pub(crate) enum Notice {
     /// What has become of the node's senders of a private channel. It follows all messages that they have sent so far
     /// (rule `private-channel`).
     Senders(SenderFates),
+    /// Asks a server to report its [load](super::Load) for as long as the lane is in this connection (rule `call-load`).
+    FollowLoad,
 }
 
 /// What has become of one node's senders of a private channel. It counts from the start of the lane, so each connection
@@ -396,6 +398,7 @@ mod tests {
             Notice::Unlisted,
             Notice::BlockedByPermits { limit: 4 },
             Notice::Senders(SenderFates { losses: 2, is_final: true }),
+            Notice::FollowLoad,
         ] {
             let encoded = LaneFrame::Notice(notice).encode_plain().unwrap();
             assert!(

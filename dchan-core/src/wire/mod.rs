@@ -14,7 +14,9 @@ mod tree;
 
 use crate::Breach;
 
-pub(crate) use control::{Closed, Control, Credit, Hello, ReceiverKind, Refusal, Resumed, shown};
+pub(crate) use control::{
+    Busy, Closed, Control, Credit, Hello, Load, ReceiverKind, Refusal, Resumed, shown,
+};
 pub(crate) use heartbeat::Heartbeat;
 pub(crate) use lane::{
     Attach, Chunk, DataHeader, HEADER, LaneFrame, NextBroadcast, Notice, SenderFates, TypeSchema,

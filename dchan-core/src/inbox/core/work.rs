@@ -18,12 +18,12 @@ use tokio::sync::watch;
 use super::{Core, State, with_node_entries};
 use crate::{
     base::environment::{Step, observe},
-    id::JobOrigin,
+    id::{ConnectionNumber, JobOrigin},
     inbox::{
         Arrived, Body, Fence, FencedJob, InboxJobId, JobBody, LostSender, Verdict,
         activity::Activity, buffer::RemovedJob, fence::CancelledJobs, in_lane::InLane,
-        job::PoppedJob, large_requests::LargeRequests, uncounted::Uncounted,
-        waiting_answers::WaitingAnswers,
+        job::PoppedJob, large_requests::LargeRequests, load_reports::LoadReports,
+        uncounted::Uncounted, waiting_answers::WaitingAnswers,
     },
     lane::{AccountId, LaneFault, Volume, Window},
     wire::{Flags, NackReason, ReceiverKind, ReportAck},
@@ -37,6 +37,7 @@ pub(super) struct WorkerState {
     /// The jobs are requests: see [`Core::answer_calls`].
     answers_calls: bool,
     waiting_answers: WaitingAnswers,
+    pub(super) load_reports: LoadReports,
     /// How many jobs wait for the node to stop: see [`Core::stop_within_job`].
     stopping_jobs: u64,
     /// Finished jobs that do not count for their sending nodes, for example because another worker was faster.
@@ -415,6 +416,28 @@ impl Core {
         for lane in lanes {
             self.lanes.window.hold_back(lane, self.worker.waiting_answers.holds_back(lane));
         }
+    }
+
+    // ---- the load of a server (rule `call-load`) ----
+
+    /// How many slots are occupied, by the jobs of all lanes.
+    pub(crate) fn busy_slots(&self) -> u64 {
+        self.lanes.window.stored().messages
+    }
+
+    /// See [`LoadReports::follow`]. Does nothing for a plain receiver.
+    pub(crate) fn follow_load(&mut self, account: AccountId, connection: ConnectionNumber) -> bool {
+        self.is_worker() && self.worker.load_reports.follow(account, connection, &mut self.lanes)
+    }
+
+    /// See [`LoadReports::has_changed`].
+    pub(crate) fn has_load_changed(&self) -> bool {
+        self.worker.load_reports.has_changed(&self.lanes)
+    }
+
+    /// See [`LoadReports::report`].
+    pub(crate) fn report_load(&mut self) -> bool {
+        self.worker.load_reports.report(&mut self.lanes)
     }
 
     // ---- jobs that the leader of the queues has lent, for which the next leader asks (rule `queue-fencing`) ----

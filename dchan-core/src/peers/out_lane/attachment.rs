@@ -8,7 +8,7 @@
 
 use std::sync::{Arc, Weak};
 
-use super::StreamPart;
+use super::{StreamPart, server_load::ServerReports};
 use crate::{
     Frame, FrameBatch, LaneId, Version,
     id::ConnectionNumber,
@@ -42,6 +42,7 @@ pub(super) struct Attachment {
     pub(super) told_next: u64,
     /// The peer has got [`Notice::Unlisted`].
     told_unlisted: bool,
+    pub(super) server: ServerReports,
 }
 
 impl Attachment {
@@ -54,6 +55,11 @@ impl Attachment {
             backpressure,
             ..Self::default()
         }
+    }
+
+    /// Whether the lane has a connection, in which the peer is not silent.
+    pub(super) fn is_live(&self) -> bool {
+        self.connection != ConnectionNumber::NONE && !self.suspended
     }
 
     /// Whether the connection is too full for the lane to accept a message. Always `false` for the first
@@ -158,7 +164,7 @@ impl Attachment {
 }
 
 /// Encodes a notice.
-fn notice_frame(lane: LaneId, notice: Notice) -> Option<Frame> {
+pub(super) fn notice_frame(lane: LaneId, notice: Notice) -> Option<Frame> {
     let payload = LaneFrame::Notice(notice).encode_plain()?;
     Some(Frame::new(lane, payload))
 }

@@ -12,7 +12,7 @@ use crate::{
     id::ConnectionNumber,
     link::{Outbox, Polled, ReadyLane},
     peers::stop_lane,
-    wire::ReceiverKind,
+    wire::{Load, ReceiverKind},
 };
 
 impl OutLane {
@@ -44,6 +44,16 @@ impl OutLane {
     /// Records the kind of the receiver, for which broadcasts and messages with keys may wait.
     pub(in crate::peers) fn on_kind(self: &Arc<Self>, kind: ReceiverKind) {
         self.update(|out| out.lane.set_kind(kind));
+        self.notify_changed();
+    }
+
+    /// Records the load that the lane's server has reported in `connection`. A request may wait for it.
+    pub(in crate::peers) fn on_load(self: &Arc<Self>, connection: ConnectionNumber, load: Load) {
+        let mut state = self.state.lock();
+        if state.attachment.connection == connection {
+            state.attachment.server.newest = Some(load);
+        }
+        drop(state);
         self.notify_changed();
     }
 
@@ -138,6 +148,7 @@ impl ReadyLane for OutLane {
         let mut carrier = source.as_ref().map(|source| source.carrier(self, me, connection));
         let more = lane.poll_with(connection, batch, budget, &mut carrier);
         drop(carrier);
+        state.push_load_notice(batch);
 
         // Only bytes that the lane could send now count towards the connection's limit.
         let unsent_after = if more { state.lane.unsent_bytes() } else { 0 };

@@ -50,6 +50,7 @@ impl Peer {
 
             // From the receivers of outgoing lanes.
             Control::Kind(id, kind) => self.on_kind(id, kind),
+            Control::Load(id, load) => self.on_load(connection, id, load),
             Control::Resumed(resumed) => self.on_resumed(connection, &resumed)?,
             Control::Credit(credit) => self.on_credit(connection, &credit)?,
             Control::Reclaim(id) => self.on_reclaim(connection, id)?,

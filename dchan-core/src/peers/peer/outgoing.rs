@@ -20,8 +20,8 @@ use crate::{
     link::ProtocolError,
     peers::{LaneOwner, OutLane, late::MAX_JOBS_PER_MESSAGE},
     wire::{
-        Closed, Control, Counted, Credit, LaneFrame, LateDone, ReceiverKind, Report, ReportAck,
-        Resumed,
+        Closed, Control, Counted, Credit, LaneFrame, LateDone, Load, ReceiverKind, Report,
+        ReportAck, Resumed,
     },
 };
 
@@ -106,6 +106,13 @@ impl Peer {
         let has_broadcast = || lane.owner().is_some_and(|owner| owner.has_broadcast());
         if kind == ReceiverKind::Worker || lane.is_private() || has_broadcast() {
             self.watch_port();
+        }
+    }
+
+    /// Handles `Load`, with which a server says how busy it is.
+    pub(super) fn on_load(&self, connection: ConnectionNumber, id: LaneId, load: Load) {
+        if let Some(lane) = self.out_lane(id) {
+            lane.on_load(connection, load);
         }
     }
 

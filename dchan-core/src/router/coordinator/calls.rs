@@ -4,7 +4,9 @@
 //! as any other message does ([`send`](super::send)). This file adds the order of the requests that wait
 //! (`request_order`), and tells the `breaker` how calls have ended.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
+
+use tokio::time::timeout;
 
 use super::{Router, send::WaitingSender};
 use crate::{
@@ -34,6 +36,9 @@ impl Router {
             return Err(Unassigned::Closed);
         }
         if self.demand.total() > 0 || !self.request_order.is_empty() {
+            return Err(Unassigned::Full);
+        }
+        if self.ask_least_busy(destination).is_some() {
             return Err(Unassigned::Full);
         }
 
@@ -76,6 +81,21 @@ impl Router {
     /// The receivers to which there are lanes, one on each node. Some may not have answered yet, or lack credit.
     pub(crate) fn targets(&self) -> Vec<Target> {
         self.routes.targets(&self.peers.shared)
+    }
+
+    /// Whether a server of `destination` has answered its lane, and is not skipped by the circuit breaker.
+    pub(crate) fn has_usable_server(&self, destination: &Destination) -> bool {
+        self.routes.load().iter().any(|route| {
+            let server = route.receiver();
+            destination.includes(server)
+                && !self.breaker.skips(server)
+                && route.is_answered_or_ask()
+        })
+    }
+
+    /// Whether the circuit breaker has paused some servers, and sends their requests to a healthy one.
+    pub(crate) fn is_failing_over(&self) -> bool {
+        self.breaker.has_pauses() && self.breaker.has_healthy()
     }
 
     /// Puts a request into a lane if the lane leads to a receiver of `destination` and has credit. Returns the call,
@@ -127,6 +147,7 @@ impl Router {
         let place = self.request_order.take_for_any(&self.changes);
         // Two threads could enter the line in another order than that of their places, and then wait for each other.
         place.wait_until_oldest().await;
+        self.wait_for_least_busy(&Destination::Any).await;
 
         let mut visit_if_next = |route: &Route, claim| {
             if place.is_next_at(route.receiver()) {
@@ -146,15 +167,49 @@ impl Router {
         mut visit: impl FnMut(&Route, Claim) -> Option<R>,
     ) -> Option<R> {
         let _waiting = self.begin_waiting_for(destination);
+        self.wait_for_least_busy(destination).await;
 
         let mut found = None;
         self.changes
             .wait_until(|| {
-                found = self.first_lane_or_ask(&mut visit);
+                let routes = self.routes.load();
+                found = self.balancer.visit_servers(&routes, &self.breaker, destination, |route| {
+                    visit(route, Claim::FirstInLine)
+                });
                 found.is_some() || self.is_closed()
             })
             .await;
         found
+    }
+
+    /// Waits briefly until the least busy server of `destination` has lent a slot, if the client has asked for that
+    /// server. The caller counts as waiting, so that the lane keeps the slot.
+    async fn wait_for_least_busy(&self, destination: &Destination) {
+        let Some(time) = self.ask_least_busy(destination) else {
+            return;
+        };
+
+        let is_over = || self.is_closed() || self.ask_least_busy(destination).is_none();
+        if timeout(time, self.changes.wait_until(is_over)).await.is_err() {
+            self.patience.on_miss();
+        }
+    }
+
+    /// Returns how long a request should wait for a slot of the least busy server, and asks for one. `None` if it need
+    /// not wait, or the client has another strategy.
+    #[inline]
+    fn ask_least_busy(&self, destination: &Destination) -> Option<Duration> {
+        if !self.balancer.follows_load() {
+            return None;
+        }
+
+        let routes = self.routes.load();
+        let usable = self.breaker.usable(&routes);
+        if usable.len() < 2 {
+            return None;
+        }
+        let allowed = usable.iter().filter(|route| destination.includes(route.receiver()));
+        self.patience.ask_least_busy(allowed)
     }
 
     /// Waits until the request with this place is the next for its server and has a slot, and puts it into the lane.
@@ -257,6 +312,14 @@ impl Router {
         } else {
             self.breaker.on_success(receiver, None);
             self.dispatch_if_needed();
+        }
+    }
+
+    /// Records that the next item of a stream has not come in time, which opens the circuit breaker of its server at
+    /// once (rule `call-stall`). `receipt` belongs to the stream's request.
+    pub(crate) fn on_call_stalled(&self, receipt: &ReceiptCell) {
+        if let Some(Target { receiver, .. }) = receipt.target() {
+            self.change(|dispatch| dispatch.on_stall(receiver));
         }
     }
 }

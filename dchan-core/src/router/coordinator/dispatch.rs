@@ -263,6 +263,12 @@ impl Dispatch<'_> {
         }
     }
 
+    /// Opens the circuit breaker of a server at which a stream has stalled.
+    pub(super) fn on_stall(&mut self, server: ReceiverId) {
+        let pause = self.router.breaker.on_stall(server, Instant::now());
+        self.effects.paused = pause.map(|pause| (server, pause));
+    }
+
     /// Gives up the messages in the backlog for which `matches` returns true. Returns their number.
     pub(super) fn remove(&mut self, matches: impl Fn(&Message) -> bool, reason: &Reason) -> usize {
         self.effects.has_progressed = true;

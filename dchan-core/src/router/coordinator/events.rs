@@ -192,6 +192,10 @@ impl LaneOwner for Router {
         self.state.lock().broadcasts.has_sent()
     }
 
+    fn follows_load(&self) -> bool {
+        self.balancer.follows_load()
+    }
+
     /// Settles jobs that a worker has finished after its lane was given up, and returns for each whether that is its
     /// first outcome. Jobs that are still in the backlog are not redelivered. A job that another worker already has
     /// stays in flight until it is settled there too (rule `job-late-done`).

@@ -1,13 +1,15 @@
 //! The load balancing strategies: round robin, least busy, random, nearest, and the power of two choices for calls.
 //!
 //! A strategy only decides the order in which lanes are offered a message. The first lane with credit gets it. The
-//! *load* of a lane is its number of unsettled messages or, for requests, of unanswered calls.
+//! *load* of a lane is its number of unsettled messages or, for requests, of unanswered calls. A client that
+//! asks for the least busy server goes by the [busy slots](super::least_busy) of the servers instead.
 
 use std::sync::{
     Arc,
     atomic::{AtomicUsize, Ordering},
 };
 
+use super::least_busy::least_busy_with_slot;
 use crate::{
     Pick,
     lane::Destination,
@@ -29,6 +31,12 @@ impl Balancer {
     /// Creates a balancer whose first turn goes to the lane at position `first`, modulo the number of lanes.
     pub(in crate::router) fn new(pick: Option<Pick>, counts_calls: bool, first: usize) -> Self {
         Self { next: AtomicUsize::new(first), pick, counts_calls }
+    }
+
+    /// Whether the messages are requests that go to the server with the fewest busy slots.
+    #[inline]
+    pub(in crate::router) fn follows_load(&self) -> bool {
+        self.counts_calls && self.pick == Some(Pick::LeastBusy)
     }
 
     /// Calls `visit` with each lane, the preferred one first, until it returns something. Leaves out the lanes that the
@@ -58,9 +66,12 @@ impl Balancer {
         destination: &Destination,
         mut visit: impl FnMut(&Route) -> Option<R>,
     ) -> Option<R> {
+        if *destination != Destination::Any {
+            return self.visit_some(routes, breaker, destination, visit);
+        }
+
         // The default strategy of clients compares any two servers, so it applies only if all may get the request.
-        let compares_two =
-            self.pick.is_none() && !breaker.has_pauses() && *destination == Destination::Any;
+        let compares_two = self.pick.is_none() && !breaker.has_pauses();
         if compares_two
             && let Some(route) = self.less_busy_of_two(routes)
             && let Some(found) = visit(route)
@@ -69,6 +80,21 @@ impl Balancer {
         }
 
         self.visit(routes, breaker, visit)
+    }
+
+    /// As [`visit`](Self::visit), with only the lanes to `destination`. The strategy would otherwise prefer a server
+    /// that the request avoids, and leave the choice among the others to chance.
+    #[cold]
+    fn visit_some<R>(
+        &self,
+        routes: &[Route],
+        breaker: &Breaker,
+        destination: &Destination,
+        visit: impl FnMut(&Route) -> Option<R>,
+    ) -> Option<R> {
+        let mut allowed = breaker.usable(routes).into_owned();
+        allowed.retain(|route| destination.includes(route.receiver()));
+        self.visit_usable(&allowed, breaker, visit)
     }
 
     /// Round robin: calls `visit` with each of several lanes, the next in turn first, until it returns something.
@@ -95,6 +121,10 @@ impl Balancer {
             Pick::RoundRobin => None,
             // With `usize::MAX` lanes, the turn is just a counter, which `scatter` makes look random.
             Pick::Random => Some(&routes[scatter(self.take_turn(usize::MAX)) % routes.len()]),
+            Pick::LeastBusy if self.follows_load() => {
+                let (before, after) = routes.split_at(self.take_turn(routes.len()));
+                least_busy_with_slot(after.iter().chain(before))
+            }
             Pick::LeastBusy => self.least_busy(routes),
         };
 
@@ -102,7 +132,7 @@ impl Balancer {
         preferred.and_then(&mut visit).or_else(|| self.visit_in_turn(routes, visit))
     }
 
-    /// As [`visit`](Self::visit), while the circuit breaker has paused some receivers.
+    /// As [`visit`](Self::visit), if only some receivers may get the message.
     #[cold]
     fn visit_usable<R>(
         &self,
@@ -111,7 +141,8 @@ impl Balancer {
         visit: impl FnMut(&Route) -> Option<R>,
     ) -> Option<R> {
         let usable = breaker.usable(routes);
-        if !breaker.has_healthy() || usable.len() < 2 {
+        let are_all_paused = breaker.has_pauses() && !breaker.has_healthy();
+        if are_all_paused || usable.len() < 2 {
             // Without a healthy receiver, the breaker has sorted the lanes, the least bad first.
             return usable.iter().find_map(visit);
         }
