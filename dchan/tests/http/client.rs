@@ -72,6 +72,14 @@ impl Events {
         }
     }
 
+    /// Checks that the response ends here, and not by a broken connection.
+    #[track_caller]
+    pub(crate) fn assert_end(mut self) {
+        let mut line = String::new();
+        self.from.read_line(&mut line).unwrap();
+        assert_eq!((&*self.unread, &*line), (&b""[..], "0\r\n"));
+    }
+
     fn read_chunk(&mut self) {
         let mut line = String::new();
         self.from.read_line(&mut line).unwrap();

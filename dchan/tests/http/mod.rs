@@ -18,5 +18,6 @@ mod probes;
 mod replica_probe;
 mod secure;
 mod selection;
+mod streams;
 mod subjects;
 mod token;

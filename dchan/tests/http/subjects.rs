@@ -11,15 +11,15 @@ use tokio::task::block_in_place;
 use crate::http::client::{Events, ask, send};
 
 const TOKEN: &str = "0123456789abcdef";
-const HEADERS: &[&str] = &[
+pub(super) const HEADERS: &[&str] = &[
     "host: localhost",
     "authorization: Bearer 0123456789abcdef",
     "content-type: application/json",
 ];
 
-struct Served {
-    node: Node,
-    at: SocketAddr,
+pub(super) struct Served {
+    pub(super) node: Node,
+    pub(super) at: SocketAddr,
 }
 
 impl Served {
@@ -28,7 +28,7 @@ impl Served {
         Self { at: node.http_addr().unwrap(), node }
     }
 
-    async fn pair() -> (Self, Self) {
+    pub(super) async fn pair() -> (Self, Self) {
         let founder = Self::start(builder()).await;
         let joined = Self::start(builder().founders([founder.node.addr()]).join()).await;
         (founder, joined)

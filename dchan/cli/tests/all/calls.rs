@@ -65,12 +65,19 @@ impl Call {
         assert!(fs::read(&self.answer).unwrap().is_empty(), "an answer after all");
         self.process.stderr()
     }
+
+    /// Waits until a stream has ended with that code. Returns its items and the error.
+    #[track_caller]
+    pub(crate) fn is_cut(mut self, code: i32) -> (String, String) {
+        self.process.ends_with(code);
+        (fs::read_to_string(&self.answer).unwrap(), self.process.stderr())
+    }
 }
 
 /// Says which process the command is, and would run for long.
 const LONG: &str = "echo $$ > new; mv new running; sleep 300";
 
-fn process_that_runs(cluster: &Cluster) -> String {
+pub(crate) fn process_that_runs(cluster: &Cluster) -> String {
     until("a command runs", || cluster.path("running").exists());
     fs::read_to_string(cluster.path("running")).unwrap().trim().to_owned()
 }

@@ -89,6 +89,8 @@ mod starts;
 mod stopping;
 #[cfg(unix)]
 mod stored_exports;
+#[cfg(unix)]
+mod streams;
 mod subjects;
 #[cfg(unix)]
 mod texts;

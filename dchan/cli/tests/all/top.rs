@@ -10,7 +10,7 @@ use serde_json::Value;
 use crate::process::{Cluster, Process, until};
 
 /// What `dchan top` writes to a file, when it ends with that code.
-fn top(cluster: &Cluster, more: &[&str], code: i32) -> String {
+pub(crate) fn top(cluster: &Cluster, more: &[&str], code: i32) -> String {
     output(cluster, &[&["top"], more].concat(), code)
 }
 
