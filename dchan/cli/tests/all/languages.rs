@@ -1,5 +1,9 @@
 //! The programs of the page on other languages, and values that pass between them and Rust.
 
+mod clients;
+mod streams;
+mod workers;
+
 use std::{
     fs,
     io::{BufRead, BufReader, Read, Write},
@@ -64,9 +68,28 @@ struct Language {
 const PYTHON: Language = Language { interpreter: "python3", extension: "py" };
 const NODE: Language = Language { interpreter: "node", extension: "mjs" };
 
+impl Language {
+    /// Copies the examples and the programs of these tests into the directory of a cluster. Returns `None` if the
+    /// interpreter is missing.
+    fn install(self) -> Option<Cluster> {
+        if is_missing(self.interpreter) {
+            return None;
+        }
+
+        let cluster = Cluster::of::<1>();
+        for entry in [EXAMPLES, TRIALS].into_iter().flat_map(|dir| fs::read_dir(dir).unwrap()) {
+            let path = entry.unwrap().path();
+            if path.extension().is_some_and(|extension| extension == self.extension) {
+                fs::copy(&path, cluster.dir.path().join(path.file_name().unwrap())).unwrap();
+            }
+        }
+        Some(cluster)
+    }
+}
+
 /// A founder that serves the API, with the programs of one language in the directory of its cluster.
 struct Site {
-    _founder: Process,
+    founder: Process,
     cluster: Cluster,
     language: Language,
     api: String,
@@ -75,27 +98,14 @@ struct Site {
 impl Site {
     /// Returns `None` if the interpreter is missing.
     fn start(language: Language) -> Option<Self> {
-        if is_missing(language.interpreter) {
-            return None;
-        }
-
-        let cluster = Cluster::of::<1>();
-        for (dir, name) in [
-            (EXAMPLES, "dchan"),
-            (EXAMPLES, "worker"),
-            (EXAMPLES, "producer"),
-            (TRIALS, "handlers"),
-        ] {
-            let file = format!("{name}.{}", language.extension);
-            fs::copy(format!("{dir}/{file}"), cluster.path(&file)).unwrap();
-        }
+        let cluster = language.install()?;
 
         let api = free_addresses::<1>().remove(0);
         let mut founder = cluster.program();
         founder.args(cluster.args(0, &["node", "--http", &api]));
         founder.env("DCHAN_HTTP_TOKEN", TOKEN);
         let founder = cluster.spawn_with(&mut founder, Stdio::null(), Stdio::null()).ready();
-        Some(Self { _founder: founder, cluster, language, api })
+        Some(Self { founder, cluster, language, api })
     }
 
     /// Starts `dchan work` or `dchan serve` with one of the programs.
@@ -121,6 +131,24 @@ impl Site {
         producer
     }
 
+    /// Returns the program that calls one function of the file, and prints each result as a line of JSON.
+    fn client(&self, function: &str, name: &str, value: &Value, options: &Value) -> Command {
+        let mut client = Command::new(self.language.interpreter);
+        self.prepare(&mut client, "client");
+        client.args([function, name, &value.to_string(), &options.to_string()]);
+        client
+    }
+
+    /// Runs a client to its end.
+    fn finish(&self, client: &mut Command) -> Ended {
+        let path = self.cluster.path("results");
+        let results = fs::File::create(&path).unwrap();
+        let mut process = self.cluster.spawn_with(client, Stdio::null(), results.into());
+
+        let code = process.wait().code().unwrap();
+        Ended { code, out: fs::read_to_string(path).unwrap(), err: process.stderr() }
+    }
+
     /// Adds the path of a program, and the variables for its pushes.
     fn prepare(&self, command: &mut Command, name: &str) {
         command.arg(self.cluster.path(&format!("{name}.{}", self.language.extension)));
@@ -138,12 +166,19 @@ impl Site {
     }
 }
 
+/// Parses what a client has printed.
+fn results(ended: &Ended) -> Vec<Value> {
+    ended.out.lines().map(|line| line.parse().unwrap()).collect()
+}
+
 #[test]
 fn the_page_shows_the_examples() {
     let page = fs::read_to_string(format!("{EXAMPLES}/../../../docs/other-languages.md")).unwrap();
-    for file in ["worker.py", "worker.mjs", "producer.py", "producer.mjs"] {
-        let program = fs::read_to_string(format!("{EXAMPLES}/{file}")).unwrap();
-        assert!(page.contains(&program), "the page differs from {file}");
+    for name in ["worker", "producer", "speller", "reader"] {
+        for extension in ["py", "mjs"] {
+            let program = fs::read_to_string(format!("{EXAMPLES}/{name}.{extension}")).unwrap();
+            assert!(page.contains(&program), "the page differs from {name}.{extension}");
+        }
     }
 }
 

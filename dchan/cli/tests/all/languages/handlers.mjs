@@ -1,4 +1,5 @@
 // A worker whose jobs say what its handler does. `handlers.py` does the same.
+import { execFileSync } from "node:child_process";
 import { once } from "node:events";
 
 import { Refuse, Snooze, push, work } from "./dchan.mjs";
@@ -12,7 +13,7 @@ function explode() {
 }
 
 await work(async (job) => {
-  console.log("begins", job.value);
+  console.log("begins", String(job.value).slice(0, 20));
   switch (job.value) {
     case "fail":
       return explode();
@@ -29,6 +30,14 @@ await work(async (job) => {
       return await bothHaveBegun;
     case "linger":
       return await once(job.signal, "abort");
+    case "read":
+      execFileSync("cat", { stdio: "inherit" });
+      break;
+    case "impersonate":
+      execFileSync("echo", [JSON.stringify({ id: job.id, outcome: "done" })], { stdio: "inherit" });
+      throw new Refuse("by the parent");
+    case "half":
+      throw new Refuse("half \ud83d");
     case "push":
       for (let times = 0; times < 2; times++) {
         await push("a/b", "mail", { key: job.idempotencyKey, expiresAfter: "1h", header: ["to=ann", "cc=bob"] });

@@ -1,0 +1,7 @@
+"""The worker of `handlers.py`, with the threads of gevent."""
+
+from gevent import monkey
+
+monkey.patch_all()
+
+import handlers
