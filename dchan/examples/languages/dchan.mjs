@@ -22,6 +22,8 @@ const TIMEOUT = 30;
 const PAUSES = [0.25, 1, 2, 4, 8, 15];
 // The founders keep each key in memory for so long after its job is over. That need only outlast the attempts.
 const REMEMBER = "5m";
+// After so many seconds of silence within a response, its node is lost. A stream without items has a comment every 15 s.
+const SILENCE = 45;
 
 /**
  * A job or, under `dchan serve`, a call.
@@ -202,7 +204,7 @@ export async function call(service, value, { signal, ...options } = {}) {
 export async function* stream(service, value, { signal, ...options } = {}) {
   const request = new ApiRequest(CallError, `/calls/${encodeURIComponent(service)}`, value, options);
   request.headers["Accept"] = "text/event-stream";
-  const timeout = secondsOf(options.within ?? "10s") + secondsOf(options.itemWithin ?? "1m") + TIMEOUT;
+  const timeout = secondsOf(options.within ?? "10s") + secondsOf(options.itemWithin ?? "1h") + TIMEOUT;
 
   let count = 0;
   for await (const { name, data } of eventsOf(request.send(timeout, signal))) {
@@ -453,7 +455,7 @@ class ApiRequest {
     return this.parse(chunks.join(""));
   }
 
-  // Yields the text of a response with a status of success. The timeout is for each read, in seconds.
+  // Yields the text of a response with a status of success. The timeout is for its beginning, in seconds.
   async *send(timeout, signal) {
     // `fetch` would not wait for more than five minutes.
     const client = this.#url.protocol === "https:" ? https : http;
@@ -463,12 +465,12 @@ class ApiRequest {
     request.on("error", () => {});
 
     let hasTimedOut = false;
-    const startTimer = () => setTimeout(() => {
+    function giveUp() {
       hasTimedOut = true;
       request.destroy();
-    }, timeout * 1000);
+    }
 
-    let timer = startTimer();
+    let timer = setTimeout(giveUp, timeout * 1000);
     try {
       const [response] = await once(request.end(this.#body), "response");
       response.setEncoding("utf8");
@@ -481,14 +483,14 @@ class ApiRequest {
         // The time that the reader takes does not count.
         clearTimeout(timer);
         yield chunk;
-        timer = startTimer();
+        timer = setTimeout(giveUp, Math.min(timeout, SILENCE) * 1000);
       }
     } catch (cause) {
       signal?.throwIfAborted();
       if (cause instanceof RequestError) throw cause;
 
       // The cause is left out, because it may quote a response, and so the token.
-      const reason = hasTimedOut ? `nothing came for ${timeout} s` : cause.message || cause.code;
+      const reason = hasTimedOut ? "timed out" : cause.message || cause.code;
       throw this.error(`no whole response from ${this.#url.origin}: ${reason}`);
     } finally {
       clearTimeout(timer);

@@ -66,6 +66,8 @@ _PAUSES = (0.25, 1, 2, 4, 8, 15)
 _REMEMBER = "5m"
 # How long a coroutine has to notice `job.cancelled` before it is interrupted, in seconds. dchan waits for 5 s.
 _GRACE = 3
+# After so many seconds of silence within a response, its node is lost. A stream without items has a comment every 15 s.
+_SILENCE = 45
 
 
 @dataclass(frozen=True)
@@ -225,7 +227,7 @@ def stream(
     request.headers["Accept"] = "text/event-stream"
 
     count = 0
-    with request.send(_seconds(within) + _seconds(item_within or "1m") + _TIMEOUT) as response:
+    with request.send(_seconds(within) + _seconds(item_within or "1h") + _TIMEOUT) as response:
         for name, data in _events(response):
             if name == "message":
                 count += 1
@@ -718,13 +720,16 @@ class _Request:
 
     @contextlib.contextmanager
     def send(self, timeout: float) -> Iterator[http.client.HTTPResponse]:
-        """Gives a response with a status of success. The timeout is for each read."""
+        """Gives a response with a status of success. The timeout is for its headers."""
         request = urllib.request.Request(self._url, self._body, {"Authorization": f"Bearer {self._token}", **self.headers})
         try:
             with _opener().open(request, timeout=timeout) as response:
                 if response.status >= 300:
                     problem = response.read().decode(errors="replace").strip()
                     raise self.error(f"status {response.status}: {problem}", response.status)
+
+                # urllib has no public way to another timeout for the body.
+                response.fp.raw._sock.settimeout(min(timeout, _SILENCE))  # type: ignore[attr-defined]
                 yield response
         except (OSError, http.client.HTTPException) as cause:
             error = self.error(f"no whole response from {self._origin}: {cause}")

@@ -5,11 +5,13 @@ use std::{
     process::{Command, Stdio},
 };
 
+use dchan::{CallError, Node, StreamClient};
+use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::{NODE, PYTHON, Site, results};
 use crate::{
-    process::{Process, until},
+    process::{PATIENCE, Process, soon, until},
     replicated::Ended,
 };
 
@@ -155,5 +157,41 @@ fn a_call_of_the_wrong_kind_is_refused() {
             assert!(ended.code == 1 && ended.err.contains("the status is 406"), "{ended:?}");
         }
         site.assert_serves("plain");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_rust_caller_reads_a_generator_with_its_own_types() {
+    #[derive(Clone, Serialize)]
+    struct Request {
+        name: &'static str,
+        count: u32,
+        then: &'static str,
+    }
+
+    for site in [PYTHON, NODE].into_iter().filter_map(Site::start) {
+        let _server = site.serve_streams("async", 1);
+        let node = Node::builder("127.0.0.1:0")
+            .peers(&site.cluster.founders)
+            .join()
+            .start()
+            .await
+            .unwrap();
+        let client: StreamClient<Request, u32> = node.stream_client("async").await.unwrap();
+
+        for then in ["return", "fail"] {
+            let request = Request { name: "it", count: 100, then };
+            let mut numbers = client.call(request).within(PATIENCE).await.unwrap();
+            for expected in 1..=100 {
+                assert_eq!(soon("an item", numbers.recv()).await.unwrap(), Some(expected));
+            }
+
+            match soon("the end", numbers.recv()).await {
+                Ok(None) if then == "return" => {}
+                Err(CallError::HandlerFailed { reason }) if reason.contains("no paper") => {}
+                other => panic!("{then}: {other:?}"),
+            }
+        }
+        node.shutdown().await.unwrap();
     }
 }
