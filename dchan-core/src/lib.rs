@@ -47,7 +47,10 @@ mod wire;
 
 pub use addr::{Addr, AddrError};
 pub use breach::Breach;
-pub use call::{Answers, CallContext, CallError, Client, PendingCall, QuorumError, Server};
+pub use call::{
+    Answers, CallContext, CallError, Client, ItemError, ItemStream, Items, PendingCall,
+    PendingStream, QuorumError, Server, StreamClient,
+};
 pub use channel::{
     DeadLetter, Delivery, Done, FailedAttempt, FailureKind, FlushError, Job, JobInfo, OpenError,
     OwnedPermit, Permit, PermitError, Receipt, ReceiptError, Receiver, RecvError, SendError,
@@ -74,8 +77,8 @@ pub use metrics::{
 };
 pub use node::{
     ActivityKind, Health, Node, NodeOptions, NotReady, OpenClient, OpenPublishOnly, OpenReceiver,
-    OpenSender, OpenServer, OpenSubjects, OpenWorker, ReceiverActivity, ShutdownError, StartError,
-    TagError, TimedWorker, WorkerActivity,
+    OpenSender, OpenServer, OpenStreamClient, OpenStreamServer, OpenSubjects, OpenWorker,
+    ReceiverActivity, ShutdownError, StartError, TagError, TimedWorker, WorkerActivity,
 };
 pub use request::{Ask, Call, Identify, PeerInfo, Question, RequestError, Requests};
 pub use router::Pick;

@@ -14,7 +14,7 @@ use std::{
 
 use parking_lot::Mutex;
 use tokio::{
-    runtime::{Handle, RuntimeFlavor},
+    runtime::{EnterGuard, Handle, RuntimeFlavor},
     time::Instant,
 };
 
@@ -131,12 +131,14 @@ pub(crate) fn in_runtime<F: Future + Unpin>(
 ) -> impl Future<Output = F::Output> + use<F> {
     let runtime = runtime.clone();
     poll_fn(move |cx| {
-        let _entered = match Handle::try_current() {
-            Ok(_) => None,
-            Err(_) => Some(runtime.enter()),
-        };
+        let _entered = enter_if_outside(&runtime);
         Pin::new(&mut future).poll(cx)
     })
+}
+
+/// Enters `runtime` if the calling thread is in none.
+pub(crate) fn enter_if_outside(runtime: &Handle) -> Option<EnterGuard<'_>> {
+    Handle::try_current().is_err().then(|| runtime.enter())
 }
 
 impl Future for Sleep {

@@ -1,7 +1,8 @@
 //! Requests and their replies.
 //!
 //! A [`Client`] sends each request to one [`Server`] of a service, or to all of them. [`PendingCall`] has the timeout and
-//! the retries, and a [`CallError`] tells whether the handler may have run.
+//! the retries, and a [`CallError`] tells whether the handler may have run. A [`StreamClient`] gets an [`ItemStream`] for each
+//! request, whose handler sends through [`Items`].
 //!
 //! ```no_run
 //! async fn length(node: dchan::Node) -> Result<usize, Box<dyn std::error::Error>> {
@@ -12,6 +13,7 @@
 //! ```
 
 pub use dchan_core::{
-    Answers, CallContext, CallError, Client, OpenClient, OpenServer, PendingCall, QuorumError,
-    Server,
+    Answers, CallContext, CallError, Client, ItemError, ItemStream, Items, OpenClient, OpenServer,
+    OpenStreamClient, OpenStreamServer, PendingCall, PendingStream, QuorumError, Server,
+    StreamClient,
 };

@@ -110,7 +110,9 @@ mod traces;
 mod transport_choice;
 
 pub use builder::Builder;
-pub use dchan_core::{Client, Job, Receiver, Sender, Server, Subjects, Worker};
+pub use dchan_core::{
+    Client, Items, Job, Receiver, Sender, Server, StreamClient, Subjects, Worker,
+};
 #[cfg(feature = "queue")]
 pub use dchan_jobs::ReplicatedQueue;
 
@@ -119,14 +121,14 @@ pub use dchan_jobs::ReplicatedQueue;
 pub use dchan_core::{
     Addr, AddrError, Answers, Boot, Breach, Broadcasts, CallContext, CallError, ClusterId, Config,
     ConfigError, DeadLetter, Delivery, Done, Dropped, FailedAttempt, FailureKind, FlushError,
-    Founder, FounderChange, Headers, HeadersError, Health, Incarnation, JobCounts, JobId, JobInfo,
-    Ledger, Limits, LinkState, Links, Membership, MembershipError, MemoryNetwork, Metrics,
-    Namespace, NamespaceError, NodeEntry, NodeId, NotReady, OpenClient, OpenError, OpenPublishOnly,
-    OpenReceiver, OpenSender, OpenServer, OpenSubjects, OpenWorker, OwnedPermit, PendingCall,
-    Permit, PermitError, Pick, QuorumError, Receipt, ReceiptError, ReceiverId, RecvError,
-    SendError, SendTimeoutError, ShutdownError, StaticMembership, TagError, TimedWorker, Times,
-    Transport, TransportError, TryRecvError, TrySendError, Version, View, in_trace,
-    in_trace_with_state,
+    Founder, FounderChange, Headers, HeadersError, Health, Incarnation, ItemError, ItemStream,
+    JobCounts, JobId, JobInfo, Ledger, Limits, LinkState, Links, Membership, MembershipError,
+    MemoryNetwork, Metrics, Namespace, NamespaceError, NodeEntry, NodeId, NotReady, OpenClient,
+    OpenError, OpenPublishOnly, OpenReceiver, OpenSender, OpenServer, OpenStreamClient,
+    OpenStreamServer, OpenSubjects, OpenWorker, OwnedPermit, PendingCall, PendingStream, Permit,
+    PermitError, Pick, QuorumError, Receipt, ReceiptError, ReceiverId, RecvError, SendError,
+    SendTimeoutError, ShutdownError, StaticMembership, TagError, TimedWorker, Times, Transport,
+    TransportError, TryRecvError, TrySendError, Version, View, in_trace, in_trace_with_state,
 };
 #[cfg(feature = "queue")]
 #[doc(hidden)]

@@ -7,7 +7,8 @@ use std::{path::Path, sync::Arc};
 #[cfg(feature = "queue")]
 use dchan_core::{FounderChange, JobId, MembershipError, Namespace, NodeId};
 use dchan_core::{
-    OpenClient, OpenReceiver, OpenSender, OpenServer, OpenSubjects, OpenWorker, ShutdownError,
+    Items, OpenClient, OpenReceiver, OpenSender, OpenServer, OpenStreamClient, OpenStreamServer,
+    OpenSubjects, OpenWorker, ShutdownError,
     internal::{Erased, QueueHost},
 };
 #[cfg(feature = "queue")]
@@ -131,6 +132,37 @@ impl Node {
         Resp: DeserializeOwned + Send + 'static,
     {
         self.core.client(name)
+    }
+
+    /// Opens a server, which answers each call of a service with the items that `handler` sends. Configure the returned
+    /// [`OpenStreamServer`], then await it.
+    ///
+    /// See [`dchan_core::Node::serve_stream`] for the details.
+    pub fn serve_stream<Req, T, F, Fut, E>(
+        &self,
+        name: &str,
+        handler: F,
+    ) -> OpenStreamServer<Req, T, F>
+    where
+        Req: DeserializeOwned + Send + 'static,
+        T: Serialize + Send + 'static,
+        F: Fn(Req, Items<T>) -> Fut + Send + Sync + 'static,
+        Fut: Future<Output = Result<(), E>> + Send + 'static,
+        E: std::fmt::Display + 'static,
+    {
+        self.core.serve_stream(name, handler)
+    }
+
+    /// Opens a client, which calls the servers of a service for streams. Configure the returned [`OpenStreamClient`], then
+    /// await it.
+    ///
+    /// See [`dchan_core::Node::stream_client`] for the details.
+    pub fn stream_client<Req, T>(&self, name: &str) -> OpenStreamClient<Req, T>
+    where
+        Req: Serialize + Send + 'static,
+        T: DeserializeOwned + Send + 'static,
+    {
+        self.core.stream_client(name)
     }
 
     /// Opens a name of subjects, to publish and subscribe within it. Configure the returned [`OpenSubjects`], then await it.

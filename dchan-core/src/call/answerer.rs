@@ -2,21 +2,25 @@
 
 use std::{sync::Arc, time::Duration};
 
+use futures::FutureExt;
 use parking_lot::Mutex;
 use serde::Serialize;
 use tokio::time::Instant;
+use tokio_util::sync::{CancellationToken, DropGuard};
 use tracing::warn;
 
 use super::{
     Calls,
+    answer::{Answer, AnswerValue},
     answer_lanes::{AnswerLane, LaneLease},
-    calls::{Answer, AnswerValue},
     envelope::{Response, Status, size_limit_of},
     error::reason_of,
 };
 use crate::{
     Boot, Namespace, NodeId, ReceiverId,
     base::Erased,
+    channel::OpenJob,
+    inbox::{Core, Inbox},
     lane::EncodeFault,
     router::{Outgoing, Router, Unassigned},
     wire::Flags,
@@ -44,7 +48,7 @@ type OnWaiting<'a> = &'a mut (dyn FnMut(u64) + Send);
 
 /// Sends the answers of one server.
 pub(super) struct Answerer {
-    calls: Arc<Calls>,
+    pub(super) calls: Arc<Calls>,
     lane: AnswerLane,
     /// `None` for a node service, which uses the common lane.
     _lease: Option<LaneLease>,
@@ -75,27 +79,55 @@ impl Answerer {
         }
     }
 
-    /// Sends the answer to a call or, if that cannot be encoded, an error. Calls `on_waiting` once before it waits for
-    /// room. Gives up when the call is cancelled or its deadline has passed, or when the caller counts as gone.
-    pub(super) async fn answer<T: Serialize + Send + 'static>(
+    /// Returns the router of this server's lane to a calling process, which begins to open that lane. `None` if this node
+    /// is stopping.
+    pub(super) fn router_to(&self, node: NodeId, process: Boot) -> Option<Arc<Router>> {
+        self.calls.router_to(node, process, self.lane)
+    }
+
+    /// Opens this server's lane to each process as soon as that has opened its lane of requests to the worker `server`. Goes
+    /// on until the result is dropped.
+    pub(super) fn open_lanes_early(self: &Arc<Self>, server: ReceiverId) -> DropGuard {
+        let closing = CancellationToken::new();
+        let shared = &self.calls.peers.shared;
+        if let Some(inbox) = shared.inbox(&server) {
+            let opening = closing.clone().run_until_cancelled_owned(self.clone().open_lanes(inbox));
+            shared.spawn_until_stopped(opening.map(drop));
+        }
+        closing.drop_guard()
+    }
+
+    async fn open_lanes(self: Arc<Self>, requests: Arc<Inbox>) {
+        loop {
+            for node in requests.read(Core::remote_senders) {
+                if let Some(process) = self.calls.peers.process_of(node) {
+                    self.router_to(node, process);
+                }
+            }
+            requests.lane_opened.notified().await;
+        }
+    }
+
+    /// Sends the answer to the request `job` or, if that cannot be encoded, an error. The job frees its slot if the answer
+    /// has to wait for room. Gives up when the call is cancelled or its deadline has passed, or when the caller counts as
+    /// gone.
+    ///
+    /// The reference to the job is unique, because a shared one would need a request that is `Sync`.
+    pub(super) async fn answer<R: Send + 'static, T: Serialize + Send + 'static>(
         &self,
+        job: &mut OpenJob<R>,
         caller: Caller,
         status: Status,
         body: Option<T>,
-        on_waiting: OnWaiting<'_>,
     ) {
         // A caller in this process gets the value itself, without encoding.
         if caller.process == self.calls.peers.shared.me.boot {
-            let make_answer = || {
-                let value = body.map(|value| Box::new(value) as Box<dyn AnswerValue>);
-                Answer::Local(status, value)
-            };
-            self.calls.waiting.answer(caller.id, make_answer);
+            let value = body.map(|value| Box::new(value) as Box<dyn AnswerValue>);
+            self.calls.on_response(caller.node, caller.id, Answer::Local(status, value));
             return;
         }
 
-        // There is no router if this node is stopping.
-        let Some(router) = self.calls.router_to(caller.node, caller.process, self.lane) else {
+        let Some(router) = self.router_to(caller.node, caller.process) else {
             return;
         };
         let response = Response { id: caller.id, status, body };
@@ -103,7 +135,8 @@ impl Answerer {
 
         let assigned = router.assign(&mut message);
         if matches!(assigned, Err(Unassigned::Full | Unassigned::Faulty)) {
-            self.answer_later(caller, &router, Box::new(message), on_waiting).await;
+            let mut on_waiting = move |bytes| job.on_answer_waiting(bytes);
+            self.answer_later(caller, &router, Box::new(message), &mut on_waiting).await;
         }
     }
 
@@ -163,26 +196,39 @@ impl Answerer {
             return;
         };
         drop(message);
-        self.warn(node, &fault);
 
-        let status = match fault {
-            EncodeFault::TooLarge { len, max } => Status::TooLarge { len, max },
-            EncodeFault::Encode(_) => Status::Unencodable,
-        };
+        let status = self.on_fault(node, &fault);
         let response = Response::<()> { id, status, body: None };
         let _gone = self.calls.tell(node, process, self.lane, response, deadline).await;
     }
 
-    /// Logs why an answer cannot be sent, at most once in each [interval](WARNING_INTERVAL).
-    fn warn(&self, caller: NodeId, fault: &EncodeFault) {
-        let mut last_warning = self.last_warning.lock();
-        if last_warning.is_some_and(|at| at.elapsed() < WARNING_INTERVAL) {
-            return;
+    /// Logs why an answer or an item cannot be sent, and returns the status that tells its caller.
+    pub(super) fn on_fault(&self, caller: NodeId, fault: &EncodeFault) -> Status {
+        if self.may_warn() {
+            let reason = reason_of(fault);
+            warn!(namespace = %self.channel, peer = %caller, reason, "an answer cannot be sent, so its call fails");
         }
-        *last_warning = Some(Instant::now());
-        drop(last_warning);
 
-        let reason = reason_of(fault);
-        warn!(namespace = %self.channel, peer = %caller, reason, "an answer cannot be sent, so its call fails");
+        match *fault {
+            EncodeFault::TooLarge { len, max } => Status::TooLarge { len, max },
+            EncodeFault::Encode(_) => Status::Unencodable,
+        }
+    }
+
+    /// Logs that the application has more items for a stream that its caller takes for whole.
+    pub(super) fn warn_of_late_item(&self, caller: NodeId) {
+        if self.may_warn() {
+            warn!(namespace = %self.channel, peer = %caller, "an item is refused, because the handler of its stream has returned: the handler must wait for the tasks that have its `Items`");
+        }
+    }
+
+    /// Allows one warning in each [interval](WARNING_INTERVAL).
+    fn may_warn(&self) -> bool {
+        let mut last_warning = self.last_warning.lock();
+        let is_due = last_warning.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL);
+        if is_due {
+            *last_warning = Some(Instant::now());
+        }
+        is_due
     }
 }

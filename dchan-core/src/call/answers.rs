@@ -10,11 +10,17 @@ use std::{
 
 use bytes::Bytes;
 
-use super::{Calls, envelope::EncodedResponse};
+use super::{
+    Calls,
+    answer::Answer,
+    envelope::{EncodedResponse, Status, read_head},
+    stream::ItemArrivals,
+};
 use crate::{
+    headers::HeaderBlock,
     inbox::{Batch, Body, Inbox, Next},
-    lane::{Meta, Volume},
-    wire::Flags,
+    lane::Volume,
+    wire::{Flags, RecordCursor},
 };
 
 /// The receiver for answers. It is its own waker, which the inbox calls when answers have arrived.
@@ -59,8 +65,9 @@ impl AnswerReceiver {
                         inbox.advance(volume);
                     }
                 }
-                // A call notices the loss of its server by itself.
-                Next::Lost(_) | Next::Gap => {}
+                // A plain call notices the loss of its server by itself, or ends at its deadline.
+                Next::Lost(node) => calls.streams.on_lane_lost(node),
+                Next::Gap => {}
                 Next::Empty | Next::MayBeDone(_) | Next::Closed | Next::Stopped => return,
             }
         }
@@ -85,35 +92,52 @@ impl Wake for AnswerReceiver {
     }
 }
 
-/// Strips the headers from an answer. A correct node sends none.
-fn without_headers(mut flags: Flags, mut message: Bytes) -> Bytes {
-    Meta::detach(&mut flags, &mut message);
-    message
+/// Strips the headers from a response. A correct node sends none.
+#[inline]
+fn without_headers(flags: Flags, message: &[u8]) -> &[u8] {
+    if !flags.has(Flags::HEADERS) {
+        return message;
+    }
+    HeaderBlock::split_validated(message).map_or(message, |(_headers, response)| response)
 }
 
-/// Passes answers to the waiting calls of this process, and handles notifications from other processes, such as the
-/// cancellation of a call whose handler runs here.
-fn deliver(calls: &Calls, batch: Batch) {
-    let from = batch.from;
-    let messages: Vec<Bytes> = match batch.body {
-        Body::Records(records) => {
-            records.map(|record| without_headers(record.flags, record.body)).collect()
-        }
-        Body::Single { flags, pieces, .. } => vec![without_headers(flags, pieces.concat().into())],
-        // Answers from this process do not go through the inbox.
-        Body::Values(_) => Vec::new(),
-    };
-
+/// Passes answers and items to the waiting calls of this process, and handles notifications from other processes, such as
+/// the cancellation of a call whose handler runs here.
+fn deliver(calls: &Arc<Calls>, batch: Batch) {
+    let Batch { from, body, announced_type, .. } = batch;
     // A type that is known to be compatible needs no further checks, and its messages are read like those without one.
-    let announced_type = batch.announced_type.filter(|announced_type| !announced_type.fits());
-    for message in &messages {
-        let response = match &announced_type {
-            Some(announced_type) => EncodedResponse::read_as(announced_type, message),
-            None => EncodedResponse::read(message),
+    let announced_type = announced_type.filter(|announced_type| !announced_type.fits());
+    let mut items = ItemArrivals::new(calls, from, announced_type.as_ref());
+
+    let mut on_message =
+        |frame: &Bytes, message: &[u8]| match read_head(message, announced_type.as_deref()) {
+            Some((id, Status::Item { number })) => items.add(id, number, frame, message),
+            Some((id, status)) => {
+                let message = frame.slice_ref(message);
+                let announced_type = announced_type.clone();
+                calls.on_response(
+                    from,
+                    id,
+                    Answer::Remote(EncodedResponse { status, message, announced_type }),
+                );
+            }
+            // A response whose id or status is damaged belongs to no call.
+            None => {}
         };
-        // A response whose id or status is damaged belongs to no call.
-        if let Some(response) = response {
-            calls.on_response(from, response);
+
+    match body {
+        Body::Records(records) => {
+            let frame = records.0.clone();
+            let mut records = RecordCursor::new(records);
+            while let Some((flags, len)) = records.peek() {
+                on_message(&frame, without_headers(flags, records.take(len)));
+            }
         }
+        Body::Single { flags, pieces, .. } => {
+            let message = Bytes::from(pieces.concat());
+            on_message(&message, without_headers(flags, &message));
+        }
+        // Answers from this process do not go through the inbox.
+        Body::Values(_) => {}
     }
 }

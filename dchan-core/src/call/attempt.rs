@@ -36,6 +36,8 @@ pub(super) struct CallSettings {
     /// For a call to all servers: set once the caller has its quorum or cannot get it, if the remaining handlers may
     /// then finish although their answers are not needed.
     pub(super) is_quorum_decided: Option<Arc<AtomicBool>>,
+    /// For a stream: its first credit, in bytes.
+    pub(super) credit: Option<u32>,
 }
 
 impl CallSettings {
@@ -62,7 +64,7 @@ impl CallSettings {
         };
 
         let deadline = Instant::now() + within;
-        Self { deadline, within, to_completion, trace, is_quorum_decided: None }
+        Self { deadline, within, to_completion, trace, is_quorum_decided: None, credit: None }
     }
 
     /// Starts the span of the call, if the current task is in a span and the call has no trace of its own. The call
@@ -101,6 +103,7 @@ impl CallSettings {
             within,
             trace: self.trace.as_ref().map(|trace| trace.parent.clone()),
             is_to_all: self.is_quorum_decided.is_some(),
+            credit: self.credit,
             body,
         }
     }
@@ -153,8 +156,12 @@ impl<'a> OpenRequest<'a> {
     }
 
     /// Updates the server's circuit breaker, which makes the router avoid a server that keeps failing. An error that is
-    /// not the server's fault counts neither way.
+    /// not the server's fault counts neither way, and a stream that has stalled opens the breaker at once.
     pub(super) fn update_breaker(&self, error: Option<&CallError>) {
+        if let Some(CallError::ItemTimedOut { .. }) = error {
+            return self.router.on_call_stalled(&self.receipt);
+        }
+
         let has_failed = error.is_some_and(CallError::is_fault_of_server);
         if error.is_none() || has_failed {
             self.router.on_call_ended(&self.receipt, has_failed);

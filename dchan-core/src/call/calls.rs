@@ -8,7 +8,6 @@
 //! services whose `SizeLimit` is `Large`.
 
 use std::{
-    any::{Any, TypeId},
     collections::BTreeMap,
     sync::{
         Arc, Once,
@@ -16,26 +15,27 @@ use std::{
     },
 };
 
-use bytes::Bytes;
 use parking_lot::Mutex;
-use serde::{Serialize, de::DeserializeOwned};
+use serde::Serialize;
 use tokio::time::{Instant, sleep_until};
 
 use super::{
+    answer::Answer,
     answer_lanes::{AnswerLane, AnswerLanes, LANES_OF_NODE},
     answers::AnswerReceiver,
-    envelope::{EncodedResponse, Response, Status, answer_receiver},
+    envelope::{Response, Status, answer_receiver},
     given_up::GivenUp,
     running::Running,
     server_queues::ServerQueues,
+    stream::{Orphan, Streams},
     waiting::{Waiting, WaitingCalls},
 };
 use crate::{
-    Boot, Namespace, NodeId, ReceiverId,
-    channel::{self, HostNode, Keeper},
+    Boot, NodeId, ReceiverId,
+    channel::Keeper,
     config::SizeLimit,
-    inbox::{AnnouncedType, Inbox, log_difference},
-    lane::{Encodable, Volume},
+    inbox::Inbox,
+    lane::Volume,
     peers::Peers,
     router::{Choice, Outgoing, Router, Unassigned},
     wire::Flags,
@@ -54,6 +54,7 @@ pub(crate) struct Calls {
     next_id: AtomicU64,
     pub(super) waiting: Arc<WaitingCalls>,
     pub(super) running: Arc<Running>,
+    pub(super) streams: Streams,
     pub(crate) queues: ServerQueues,
     pub(crate) given_up: Arc<GivenUp>,
     pub(super) lanes: Arc<AnswerLanes>,
@@ -89,33 +90,6 @@ pub(crate) enum Transfer {
     Over,
 }
 
-/// The answer to a call.
-pub(super) enum Answer {
-    /// The encoded body of a response, whose type needs no check.
-    Encoded(Status, Bytes),
-    /// A whole encoded response, which must be decoded by the type that its sender has announced.
-    Announced(Status, Bytes, Arc<AnnouncedType>),
-    /// The answer of a server in this process, which is not encoded.
-    Local(Status, Option<Box<dyn AnswerValue>>),
-}
-
-/// A type-erased answer. The client may expect a different type.
-pub(super) trait AnswerValue: Encodable + Send {
-    fn into_any(self: Box<Self>) -> Box<dyn Any + Send>;
-    /// Returns whether the answer has the type `other`.
-    fn is(&self, other: TypeId) -> bool;
-}
-
-impl<T: Serialize + Send + 'static> AnswerValue for T {
-    fn into_any(self: Box<Self>) -> Box<dyn Any + Send> {
-        self
-    }
-
-    fn is(&self, other: TypeId) -> bool {
-        other == TypeId::of::<T>()
-    }
-}
-
 impl Calls {
     pub(crate) fn new(peers: Arc<Peers>) -> Arc<Self> {
         // Start at a random number, so that a server cannot confuse the requests of this process with those of an
@@ -128,6 +102,7 @@ impl Calls {
             peers,
             waiting: Arc::default(),
             running: Arc::default(),
+            streams: Streams::default(),
             queues: ServerQueues::default(),
             given_up: Arc::default(),
             lanes: Arc::default(),
@@ -176,7 +151,7 @@ impl Calls {
             SizeLimit::Configured => (ANSWER_CAPACITY, LANES_OF_NODE as u64),
             SizeLimit::Large => (LARGE_ANSWER_CAPACITY, 1),
         };
-        let inbox = Inbox::new(id, name, capacity, max_message, false, Arc::default());
+        let inbox = Inbox::new(id, name, capacity, max_message, true, Arc::default());
         inbox.with(|core| core.keep_half_free(lanes_of_node));
 
         shared.inboxes.lock().insert(id, inbox.clone());
@@ -194,6 +169,7 @@ impl Calls {
     #[must_use]
     pub(crate) fn close(&self) -> impl Drop + use<> {
         self.waiting.clear();
+        self.streams.close();
         let kept = std::mem::take(&mut *self.kept.lock());
 
         // The flag is set under the lock, so a new router is either closed here or never created.
@@ -210,7 +186,8 @@ impl Calls {
     /// The numbers of calls that wait for an answer, and of handlers that run here.
     #[cfg(test)]
     pub(crate) fn count(&self) -> (usize, usize) {
-        (self.waiting.count(), self.running.count())
+        let (inlets, outlets) = self.streams.count();
+        (self.waiting.count().max(inlets), self.running.count().max(outlets))
     }
 
     /// Returns the number of senders kept for senders in transit that are not known to have arrived.
@@ -227,52 +204,87 @@ impl Calls {
         self.waiting.add(id, deadline)
     }
 
-    /// Handles a response from another process on the node `from`. An answer goes to the call that waits for it. A
-    /// [notification](Status) stops the handler of a cancelled call, releases a kept sender, or reports a lost sender
-    /// to a receiver.
-    pub(super) fn on_response(&self, from: NodeId, response: EncodedResponse) {
-        let EncodedResponse { id, status, body, announced_type } = response;
-        match status {
-            Status::Cancelled => self.running.cancel((from, id)),
+    /// Handles a response other than an item, from a process on the node `from`, which may be this one. An answer goes to
+    /// the call that waits for it. A [notification](Status) stops the handler of a cancelled call, grants credit to a
+    /// stream, releases a kept sender, or reports a lost sender to a receiver.
+    pub(super) fn on_response(self: &Arc<Self>, from: NodeId, id: u64, response: Answer) {
+        match response.status() {
+            Status::Answered | Status::AnsweredErr | Status::WrongKind => {
+                self.waiting.answer(id, response);
+            }
+            Status::Panicked
+            | Status::Unencodable
+            | Status::TooLarge { .. }
+            | Status::Ended { .. }
+            | Status::Failed
+            | Status::Unread { .. }
+            | Status::Interrupted => match self.streams.inlet(id) {
+                Some(inlet) => inlet.on_end(from, id, response),
+                None => self.waiting.answer(id, response),
+            },
+            Status::Began { server } => match self.streams.inlet(id) {
+                Some(inlet) => inlet.on_handler_began(from, id),
+                None => self.streams.orphans.cancel(self, Orphan { node: from, server, id }),
+            },
+            // Items are many, and go straight to their inlets.
+            Status::Item { .. } => {}
+            Status::Credit { limit } => {
+                if let Some(outlet) = self.streams.outlet((from, id)) {
+                    outlet.on_credit(limit);
+                }
+            }
+            Status::Cancelled => {
+                // In this order, a stream that is beginning finds either the early cancellation or this.
+                self.running.cancel((from, id));
+                if let Some(outlet) = self.streams.outlet((from, id)) {
+                    outlet.on_cancelled();
+                }
+            }
             Status::SenderArrived => self.on_sender_arrived(id),
             Status::SenderLost => self.on_sender_lost(from, id),
-            // There is no body whose type could be wrong.
-            Status::TooLarge { .. } => {
-                self.waiting.answer(id, || Answer::Encoded(status, body));
-            }
-            Status::Answered | Status::AnsweredErr | Status::Panicked | Status::Unencodable => {
-                let make_answer = || match announced_type {
-                    Some(announced_type) => Answer::Announced(status, body, announced_type),
-                    None => Answer::Encoded(status, body),
-                };
-                self.waiting.answer(id, make_answer);
-            }
         }
     }
 
     /// Tells a server to stop the handler of the call `id`, or not to start it, because the caller no longer waits.
     /// Does not block. `process` is the server's process on the node `server`.
     pub(super) fn cancel(self: &Arc<Self>, server: NodeId, process: Boot, id: u64) {
-        if process == self.peers.shared.me.boot {
-            self.running.cancel((server, id));
+        if self.try_notify(server, process, id, Status::Cancelled) {
             return;
         }
-
-        let Some(router) = self.router_to(server, process, AnswerLane::COMMON) else {
-            return;
-        };
-        let response = Response::<()> { id, status: Status::Cancelled, body: None };
-        let mut message = Outgoing::new(response, Flags::default(), None);
-        let assigned = router.assign(&mut message);
 
         // A call can be dropped anywhere, even while its runtime shuts down, so any waiting is left to a task of the
         // node.
-        if assigned == Err(Unassigned::Full) {
-            let calls = self.clone();
-            self.peers.shared.spawn_until_stopped(async move {
-                let _gone = calls.tell_in_line(&router, &mut message, server, process, None).await;
-            });
+        let calls = self.clone();
+        self.peers.shared.spawn_until_stopped(async move {
+            calls.notify(server, process, id, Status::Cancelled).await;
+        });
+    }
+
+    /// Sends a notification to a process on `node`, which may be this one. Returns `false` if the common lane has no room
+    /// for it, so that it must be [sent in line](Self::notify).
+    pub(super) fn try_notify(
+        self: &Arc<Self>,
+        node: NodeId,
+        process: Boot,
+        id: u64,
+        status: Status,
+    ) -> bool {
+        if process == self.peers.shared.me.boot {
+            self.on_response(node, id, Answer::Local(status, None));
+            return true;
         }
+
+        let Some(router) = self.router_to(node, process, AnswerLane::COMMON) else {
+            return true;
+        };
+        let response = Response::<()> { id, status, body: None };
+        router.assign(&mut Outgoing::new(response, Flags::default(), None)) != Err(Unassigned::Full)
+    }
+
+    /// Sends a notification to another process, as soon as the common lane has room, unless that process is gone.
+    pub(super) async fn notify(&self, node: NodeId, process: Boot, id: u64, status: Status) {
+        let response = Response::<()> { id, status, body: None };
+        let _gone = self.tell(node, process, AnswerLane::COMMON, response, None).await;
     }
 
     // ---- senders in messages ----
@@ -337,9 +349,7 @@ impl Calls {
         if process == self.peers.shared.me.boot {
             self.on_sender_arrived(id);
         } else {
-            let response = Response::<()> { id, status: Status::SenderArrived, body: None };
-            // An error means that the process is gone, and keeps nothing.
-            let _gone = self.tell(node, process, AnswerLane::COMMON, response, None).await;
+            self.notify(node, process, id, Status::SenderArrived).await;
         }
     }
 
@@ -471,44 +481,5 @@ impl Calls {
             router.abandon_backlog();
         }
         Some(router)
-    }
-}
-
-impl Answer {
-    /// Decodes the answer. The value is `None` if the response has only a status, or if its type is incompatible with
-    /// the client's. `service` is the channel to name in the log in that case. `host` opens the senders in the answer.
-    pub(super) fn read<T: DeserializeOwned + 'static>(
-        self,
-        service: &Namespace,
-        host: &Arc<dyn HostNode>,
-    ) -> (Status, Option<T>) {
-        match self {
-            Self::Encoded(status, body) => {
-                // The body is an `Option<T>`. The slot stays `None` if decoding fails.
-                let mut slot = None::<Option<T>>;
-                channel::decode(&mut slot, &body, host);
-                (status, slot.flatten())
-            }
-            Self::Announced(status, response, announced_type) => {
-                let decoded = channel::decode_by(host, || {
-                    announced_type.decode_answer::<Response<T>>(&response)
-                });
-                match decoded {
-                    Ok(response) => (status, response.body),
-                    Err(why) => {
-                        log_difference(service, announced_type.sending_node(), &why);
-                        (status, None)
-                    }
-                }
-            }
-            Self::Local(status, None) => (status, None),
-            Self::Local(status, Some(value)) if value.is(TypeId::of::<T>()) => {
-                (status, value.into_any().downcast().ok().map(|value| *value))
-            }
-            // The handler returns another Rust type than the client expects, which may still be compatible.
-            Self::Local(status, Some(value)) => {
-                (status, channel::convert_answer(&*value, service, host))
-            }
-        }
     }
 }

@@ -25,7 +25,7 @@ use super::{
     error::{error_of, with_tags},
     given_up::Reporter,
     pending::Options,
-    retries::{RetryBudget, Tried},
+    retries::{Retries, RetryBudget, Tried},
     scatter_gather::Reply,
 };
 use crate::{
@@ -51,7 +51,7 @@ const MIN_HEDGE_DELAY: Duration = Duration::from_millis(1);
 /// # Ok(()) }
 /// ```
 pub struct Client<Req, Resp> {
-    service: Arc<Service<Req, Resp>>,
+    pub(super) service: Arc<Service<Req, Resp>>,
 }
 
 /// The state shared by all clones of a client.
@@ -61,7 +61,7 @@ pub(super) struct Service<Req, Resp> {
     pub(super) servers: String,
     pub(super) sender: Sender<Request<Req>>,
     pub(super) calls: Arc<Calls>,
-    budget: RetryBudget,
+    pub(super) budget: RetryBudget,
     answer: PhantomData<fn() -> Resp>,
 }
 
@@ -228,21 +228,18 @@ where
         answer
     }
 
-    /// Sends a request to a server, and retries on another server if the first is lost or stops, as long as `retries`
+    /// Sends a request to a server, and retries on another server if the first is lost or stops, as long as `max_retries`
     /// and the retry budget allow. With `hedge_after`, a second server may also get the request if the first is slow.
     async fn ask_with_retries(
         &self,
         mut request: Req,
         copy: fn(&Req) -> Req,
         settings: CallSettings,
-        retries: u32,
+        max_retries: u32,
         hedge_after: Option<Duration>,
     ) -> Result<Resp, CallError> {
-        self.budget.on_call();
-
-        let mut retries_left = retries;
-        let mut earlier_error = None;
-        let mut tried = Tried::default();
+        let router = self.sender.router();
+        let mut retries = Retries::new(&self.budget, router, max_retries, true);
         loop {
             // Sending consumes the request, so the copy for a retry is made first.
             let next = copy(&request);
@@ -250,10 +247,10 @@ where
             let answer = match hedge_after {
                 Some(delay) => {
                     let requests = [request, copy(&next)];
-                    self.ask_hedged(requests, &settings, delay, &tried, &accepted_by).await
+                    self.ask_hedged(requests, &settings, delay, &retries.tried, &accepted_by).await
                 }
                 None => {
-                    let destination = tried.destination(self.sender.router());
+                    let destination = retries.tried.destination(router);
                     self.ask(request, &settings, destination, &accepted_by[0]).await
                 }
             };
@@ -262,17 +259,10 @@ where
                 Err(error) => error,
             };
 
-            // The budget comes last, so that it is charged only for a retry that is sent.
-            let will_retry = error.is_retryable() && retries_left > 0 && self.budget.try_spend();
-            if !will_retry {
-                return Err(error.combine(earlier_error));
-            }
-
+            retries.on_error(error)?;
             for server in accepted_by.into_iter().filter_map(Mutex::into_inner) {
-                tried.add(server);
+                retries.tried.add(server);
             }
-            retries_left -= 1;
-            earlier_error = Some(error);
             request = next;
         }
     }
@@ -422,7 +412,7 @@ where
 
     /// Waits until a server of `destination` has capacity, and puts the request into its lane. Returns an error if
     /// there is no server for a while, or if none has capacity before the deadline.
-    fn send(
+    pub(super) fn send(
         &self,
         request: Req,
         call: &OpenRequest<'_>,

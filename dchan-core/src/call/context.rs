@@ -1,6 +1,11 @@
 //! The task-local context of a handler, through which nested calls inherit the deadline and the trace.
 
-use std::{sync::Arc, thread, time::Duration};
+use std::{
+    panic::{AssertUnwindSafe, catch_unwind},
+    sync::Arc,
+    thread,
+    time::Duration,
+};
 
 use futures::{FutureExt, future::Either};
 use tokio::time::Instant;
@@ -55,7 +60,7 @@ impl CallContext {
 
     /// Returns the time that remains until the caller's deadline.
     ///
-    /// Returns `None` if the call runs [to completion](crate::PendingCall::to_completion).
+    /// Returns `None` if the call runs [to completion](crate::PendingCall::to_completion), and in the handler of a stream.
     pub fn remaining(&self) -> Option<Duration> {
         self.deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()))
     }
@@ -84,12 +89,13 @@ impl CallContext {
         }
     }
 
-    /// Runs a handler's future in its span, with this as the [`current`](Self::current) context. The handler may panic.
-    pub(super) fn run<T, F: Future<Output = thread::Result<T>>>(
+    /// Runs a handler's future in its span, with this as the [`current`](Self::current) context. Catches its panic.
+    pub(super) fn run<F: Future>(
         self,
         span: OpenSpan,
         handler: F,
-    ) -> impl Future<Output = F::Output> + use<T, F> {
+    ) -> impl Future<Output = thread::Result<F::Output>> + use<F> {
+        let handler = AssertUnwindSafe(handler).catch_unwind();
         let traced = match span.into_span() {
             // Messages and calls that the handler sends belong to its span.
             Some(span) => Either::Left(handler.inspect(record_panic).instrument(span)),
@@ -99,12 +105,17 @@ impl CallContext {
     }
 
     /// Calls the handler function that creates the future, with this as the [`current`](Self::current) context.
-    pub(super) fn enter<R>(&self, span: &OpenSpan, handler: impl FnOnce() -> R) -> R {
+    /// Catches its panic.
+    pub(super) fn enter<R>(
+        &self,
+        span: &OpenSpan,
+        handler: impl FnOnce() -> R,
+    ) -> thread::Result<R> {
         let call_as_current = || CURRENT.sync_scope(self.clone(), handler);
-        match span.as_ref() {
+        catch_unwind(AssertUnwindSafe(|| match span.as_ref() {
             Some(span) => span.in_scope(call_as_current),
             None => in_context_sync(self.trace.clone(), call_as_current),
-        }
+        }))
     }
 }
 

@@ -31,6 +31,8 @@ pub(crate) struct Request<T> {
     pub(super) trace: Option<String>,
     /// Whether the call goes to all servers. Its handler then begins in order, and an `Err` is [marked](Status::AnsweredErr).
     pub(super) is_to_all: bool,
+    /// The first credit of a stream, in bytes. `None` if the caller expects a single answer.
+    pub(super) credit: Option<u32>,
     pub(super) body: T,
 }
 
@@ -86,7 +88,7 @@ pub(super) struct Response<T> {
 
 /// The kind of a [`Response`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum Status {
+pub(crate) enum Status {
     /// The answer is in the body.
     Answered,
     /// The handler panicked.
@@ -105,40 +107,51 @@ pub(super) enum Status {
     TooLarge { len: u64, max: u64 },
     /// The answer to a call to all servers is in the body, and is an `Err`, which a quorum does not count.
     AnsweredErr,
+    /// The request asks for a stream and the server gives single answers, or the reverse. No handler has run.
+    WrongKind,
+    /// The handler of a stream has begun, in the process `server`.
+    Began { server: Boot },
+    /// An item of a stream is in the body. The first has the number 0.
+    Item { number: u64 },
+    /// The handler of a stream has returned `Ok`, after `count` items.
+    Ended { count: u64 },
+    /// The handler of a stream has returned an `Err`, whose text is in the body.
+    Failed,
+    /// The server has given up a stream, because its caller has granted no credit for this long.
+    Unread { within: Duration },
+    /// The server has given up a stream, because the lane of its items has ended.
+    Interrupted,
+    /// The caller of a stream has read items. The server that receives this may send items until their total cost has
+    /// reached `limit`.
+    Credit { limit: u64 },
 }
 
 /// A [`Response`] whose body is not decoded.
 #[derive(Debug)]
-pub(super) struct EncodedResponse {
-    pub(super) id: u64,
+pub(crate) struct EncodedResponse {
     pub(super) status: Status,
-    /// An `Option` of the answer or, with `announced_type`, the whole response.
-    pub(super) body: Bytes,
+    /// The whole response.
+    pub(super) message: Bytes,
     /// The type of the response, if it was announced and is not known to be compatible.
     pub(super) announced_type: Option<Arc<AnnouncedType>>,
 }
 
-impl EncodedResponse {
-    /// Decodes everything except the body. Returns `None` if that fails, for example for an unknown status.
-    pub(super) fn read(message: &Bytes) -> Option<Self> {
-        let ((id, status), body) = postcard::take_from_bytes::<(u64, Status)>(message).ok()?;
-        Some(Self { id, status, body: message.slice_ref(body), announced_type: None })
-    }
-
-    /// Like [`read`](Self::read), for a response whose type was announced.
-    pub(super) fn read_as(announced_type: &Arc<AnnouncedType>, message: &Bytes) -> Option<Self> {
-        let (id, status) = if announced_type.is_in_messages() {
-            // The message begins with its own schema, so plain postcard cannot read it.
-            let Response { id, status, .. } =
-                announced_type.decode_answer::<Response<IgnoredAny>>(message).ok()?;
-            (id, status)
-        } else {
-            let (head, _body) = postcard::take_from_bytes::<(u64, Status)>(message).ok()?;
-            head
-        };
-
-        let announced_type = Some(announced_type.clone());
-        Some(Self { id, status, body: message.clone(), announced_type })
+/// Decodes the id and the status of a [`Response`]. Returns `None` if that fails, for example for an unknown status.
+#[inline]
+pub(super) fn read_head(
+    message: &[u8],
+    announced_type: Option<&AnnouncedType>,
+) -> Option<(u64, Status)> {
+    match announced_type {
+        // The message begins with its own schema, so plain postcard cannot read it.
+        Some(announced_type) if announced_type.is_in_messages() => {
+            let response = announced_type.decode_answer::<Response<IgnoredAny>>(message).ok()?;
+            Some((response.id, response.status))
+        }
+        _ => {
+            let (head, _body) = postcard::take_from_bytes(message).ok()?;
+            Some(head)
+        }
     }
 }
 
@@ -184,11 +197,9 @@ mod tests {
     #[test]
     fn a_response_is_read_without_its_body() {
         let response = Response { id: 1 << 40, status: Status::Answered, body: Some("seven") };
-        let bytes = Bytes::from(postcard::to_vec(&response).unwrap());
-        let EncodedResponse { id, status, body, .. } = EncodedResponse::read(&bytes).unwrap();
-        assert_eq!((id, status), (1 << 40, Status::Answered));
-        assert_eq!(crate::decode::<Option<String>>(&body).unwrap().unwrap(), "seven");
-        assert!(EncodedResponse::read(&Bytes::from_static(&[7])).is_none());
-        assert!(EncodedResponse::read(&Bytes::from_static(&[7, 99])).is_none());
+        let bytes = postcard::to_vec(&response).unwrap();
+        assert_eq!(read_head(&bytes, None), Some((1 << 40, Status::Answered)));
+        assert_eq!(read_head(&[7], None), None);
+        assert_eq!(read_head(&[7, 99], None), None);
     }
 }

@@ -2,6 +2,7 @@
 
 use std::{fmt, time::Duration};
 
+use super::envelope::Status;
 use crate::{
     NodeId,
     lane::EncodeFault,
@@ -9,9 +10,9 @@ use crate::{
     text::quoted,
 };
 
-/// The error returned when a call produces no answer.
+/// The error returned when a call produces no answer, or a stream is cut short.
 ///
-/// Whatever the handler returns is an answer, including an `Err` of the application's own type. Use
+/// Whatever the handler of a plain call returns is an answer, including an `Err` of the application's own type. Use
 /// [`may_have_run`](Self::may_have_run) to find out whether a retry is safe.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
@@ -30,7 +31,7 @@ pub enum CallError {
         /// The timeout of the call.
         within: Duration,
     },
-    /// No answer arrived before the call timed out. The handler is cancelled at its next `.await`, provided that the
+    /// No answer arrived, or no handler of a stream began, before the call timed out. The handler is cancelled at its next `.await`, provided that the
     /// server can be notified and the call does not run [to completion](crate::PendingCall::to_completion).
     #[error("no answer in {within:?}")]
     TimedOut {
@@ -55,7 +56,7 @@ pub enum CallError {
     /// The server expects requests of an incompatible type.
     #[error("the server takes requests of another type")]
     WrongRequest,
-    /// The answer's type is incompatible with the client's, or the answer cannot be encoded.
+    /// The type of the answer, or of an item, is incompatible with the client's, or the server cannot encode it.
     #[error("the answer cannot be {}", if *.is_encoded { "decoded: it has another type" } else { "encoded" })]
     WrongAnswer {
         /// `true` if the server encoded the answer but the client could not decode it. `false` if the server could not
@@ -68,7 +69,7 @@ pub enum CallError {
         /// Whether a handler may have started.
         may_have_run: bool,
     },
-    /// The answer exceeds [`Limits::message`](crate::Limits::message) of the server's node or of this one.
+    /// The answer, or an item, exceeds [`Limits::message`](crate::Limits::message) of the server's node or of this one.
     #[error("the answer is too large: {len} bytes, expected at most {max}")]
     AnswerTooLarge {
         /// The encoded size in bytes, including the few that identify the call.
@@ -76,6 +77,33 @@ pub enum CallError {
         /// The limit in bytes.
         max: u64,
     },
+    /// A plain call has reached a server of streams, or the reverse.
+    #[error("{}", if *.is_stream { "the server answers with a stream, and the call expects a single answer" } else { "the server gives a single answer, and the call expects a stream" })]
+    WrongKind {
+        /// `true` if it is the server that has streams.
+        is_stream: bool,
+    },
+    /// The handler of a stream has returned an `Err`.
+    #[error("the handler failed: {reason}")]
+    HandlerFailed {
+        /// The error's text in the alternate form (`{:#}`), shortened to 4,096 characters.
+        reason: String,
+    },
+    /// The caller has waited too long for the next item of a stream, or for its end. The handler is cancelled.
+    #[error("no item in {within:?}")]
+    ItemTimedOut {
+        /// The [limit](crate::PendingStream::item_within) of the call.
+        within: Duration,
+    },
+    /// The server has given up a stream, because the caller's buffer was full and it read nothing for too long.
+    #[error("the server has given up the stream, because no item was read for {within:?}")]
+    Unread {
+        /// The [limit](crate::OpenStreamServer::unread_within) of the server.
+        within: Duration,
+    },
+    /// An item of a stream is missing or has come twice, or the server has exceeded its credit.
+    #[error("the stream is broken: an item is missing, or the server has violated the protocol")]
+    StreamBroken,
 }
 
 impl CallError {
@@ -87,14 +115,31 @@ impl CallError {
             Self::NoServer { .. }
             | Self::Busy { .. }
             | Self::Unencodable { .. }
-            | Self::WrongRequest => false,
+            | Self::WrongRequest
+            | Self::WrongKind { .. } => false,
             Self::TimedOut { .. }
             | Self::ServerLost
             | Self::ServerStopped
             | Self::Panicked
             | Self::WrongAnswer { .. }
-            | Self::AnswerTooLarge { .. } => true,
+            | Self::AnswerTooLarge { .. }
+            | Self::HandlerFailed { .. }
+            | Self::ItemTimedOut { .. }
+            | Self::Unread { .. }
+            | Self::StreamBroken => true,
             Self::NodeStopped { may_have_run } => *may_have_run,
+        }
+    }
+
+    /// Returns the error for a last response that has no answer, and means the same for a plain call and for a stream.
+    pub(super) fn of_status(status: Status) -> Self {
+        match status {
+            Status::Panicked => Self::Panicked,
+            Status::TooLarge { len, max } => Self::AnswerTooLarge { len, max },
+            // A stream handles this status before, because for it the server is of the other kind.
+            Status::WrongKind => Self::WrongKind { is_stream: true },
+            // The status is `Unencodable`, unless the server is faulty.
+            _ => Self::WrongAnswer { is_encoded: false },
         }
     }
 
@@ -112,6 +157,11 @@ impl CallError {
             Self::WrongAnswer { .. } => "WrongAnswer",
             Self::NodeStopped { .. } => "NodeStopped",
             Self::AnswerTooLarge { .. } => "AnswerTooLarge",
+            Self::WrongKind { .. } => "WrongKind",
+            Self::HandlerFailed { .. } => "HandlerFailed",
+            Self::ItemTimedOut { .. } => "ItemTimedOut",
+            Self::Unread { .. } => "Unread",
+            Self::StreamBroken => "StreamBroken",
         }
     }
 
@@ -137,13 +187,14 @@ impl CallError {
                 | Self::Panicked
                 | Self::WrongAnswer { is_encoded: false }
                 | Self::AnswerTooLarge { .. }
+                | Self::StreamBroken
         )
     }
 
-    /// Returns whether an idempotent request may be retried after this error: the server was lost or stopped, and its
+    /// Returns whether an idempotent request may be retried after this error: the server was lost, stopped or stalled, and its
     /// handler may have run.
     pub(super) fn is_retryable(&self) -> bool {
-        matches!(self, Self::ServerLost | Self::ServerStopped)
+        matches!(self, Self::ServerLost | Self::ServerStopped | Self::ItemTimedOut { .. })
     }
 }
 

@@ -81,8 +81,10 @@ pub(super) struct Handling {
     /// The process that waits for the answer.
     pub(super) caller: Boot,
     pub(super) began: Instant,
-    /// `None` if the handler runs to completion.
+    /// `None` if the handler runs to completion, or is that of a stream.
     pub(super) deadline: Option<Instant>,
+    /// Whether the handler goes on when its caller is lost.
+    pub(super) to_completion: bool,
     /// The policy that learns how long the first poll took. `None` if that poll is not in the server's task.
     pub(super) spawn_policy: Option<Arc<SpawnPolicy>>,
     pub(super) times: Arc<CallTimes>,
@@ -94,12 +96,26 @@ impl Handling {
         self,
         mut handler: impl Future<Output = std::thread::Result<T>> + Unpin,
     ) -> Option<(Status, Option<T>)> {
+        let cancelled = pin!(self.wait_until_cancelled());
+        let (answer, took) = self.poll_until(&mut handler, cancelled).await?;
+        if answer.is_err() {
+            losing_senders(|| drop(handler));
+        }
+        Some(self.handled(answer, took))
+    }
+
+    /// Polls a handler until it ends, and returns its output and its duration. Returns `None` once `cancelled` completes.
+    pub(super) fn poll_until<F: Future + Unpin>(
+        &self,
+        handler: &mut F,
+        cancelled: impl Future<Output = ()> + Unpin,
+    ) -> impl Future<Output = Option<(F::Output, Duration)>> {
         // A handler that uses up the task's tokio budget in each poll must not hide its cancellation.
-        let mut cancelled = pin!(unconstrained(self.wait_until_cancelled()));
+        let mut cancelled = unconstrained(cancelled);
         let mut spawn_policy = self.spawn_policy.as_deref();
 
         // Each poll runs the handler only once, so that what follows its first suspension runs in a task of its own.
-        let handled = poll_fn(|cx| {
+        poll_fn(move |cx| {
             let polled = handler.poll_unpin(cx);
             let took = self.began.elapsed();
             if let Some(spawn_policy) = spawn_policy.take() {
@@ -107,28 +123,17 @@ impl Handling {
             }
 
             match polled {
-                Poll::Ready(answer) => Poll::Ready(Some(self.handled(answer, took))),
-                Poll::Pending if cancelled.as_mut().poll(cx).is_ready() => Poll::Ready(None),
+                Poll::Ready(answer) => Poll::Ready(Some((answer, took))),
+                Poll::Pending if cancelled.poll_unpin(cx).is_ready() => Poll::Ready(None),
                 Poll::Pending => Poll::Pending,
             }
         })
-        .await;
-
-        if matches!(handled, Some((Status::Panicked, _))) {
-            losing_senders(|| drop(handler));
-        }
-        handled
     }
 
     /// Waits until the caller cancels the call or is lost, or the deadline passes. Most handlers end before this is
     /// polled, and so need neither a timer nor an entry in the table.
-    async fn wait_until_cancelled(&self) {
-        // A handler without a deadline runs to completion, so the loss of its caller must not cancel it.
-        let watched_caller = if self.deadline.is_some() {
-            Some(self.caller)
-        } else {
-            None
-        };
+    pub(super) async fn wait_until_cancelled(&self) {
+        let watched_caller = if self.to_completion { None } else { Some(self.caller) };
         let Some(mut running) = self.calls.running.begin(self.call, watched_caller) else {
             return;
         };

@@ -22,7 +22,10 @@
 //! 4. `answerer` sends the answer, in the server's lane of `answer_lanes`. For a quorum, `err_probe` finds out whether it
 //!    is an `Err`. In the calling process, `answers` receives it and passes it to the waiting call.
 //! 5. `outcome` turns the answer, the timeout or the loss of the server into the result of the call.
+//!
+//! A call whose answer is a sequence of items takes the same way to its handler. `stream` has what differs from there on.
 
+mod answer;
 mod answer_lanes;
 mod answerer;
 mod answers;
@@ -42,13 +45,15 @@ mod running;
 mod scatter_gather;
 mod server;
 mod server_queues;
+mod stream;
 mod turns;
 mod waiting;
 
 pub(crate) use self::{
     calls::{Calls, Transfer},
     envelope::{Request, service, size_limit_of},
-    server::{Order, Serving},
+    server::{Handler, Order, Serving},
+    stream::StreamHandler,
 };
 pub use self::{
     client::Client,
@@ -57,4 +62,5 @@ pub use self::{
     pending::PendingCall,
     scatter_gather::Answers,
     server::Server,
+    stream::{ItemError, ItemStream, Items, PendingStream, StreamClient},
 };

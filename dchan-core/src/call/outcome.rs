@@ -4,7 +4,10 @@ use std::future::poll_fn;
 
 use serde::{Serialize, de::DeserializeOwned};
 
-use super::{CallError, attempt::OpenRequest, client::Service, envelope::Status, waiting::End};
+use super::{
+    CallError, answer::Answer, attempt::OpenRequest, client::Service, envelope::Status,
+    waiting::End,
+};
 use crate::{
     lane::{Outcome, ReceiptCell, Target},
     timers::in_runtime,
@@ -17,6 +20,24 @@ where
 {
     /// Waits for the answer to a request that a server has accepted.
     pub(super) async fn answer_to(&self, call: &mut OpenRequest<'_>) -> Result<Resp, CallError> {
+        let answer = self.response_to(call).await?;
+        call.on_ended();
+
+        let status = answer.status();
+        if !matches!(status, Status::Answered | Status::AnsweredErr) {
+            return Err(CallError::of_status(status));
+        }
+        call.has_answered_err = status == Status::AnsweredErr;
+
+        let value = answer.read(self.sender.namespace(), self.sender.host());
+        value.ok_or(CallError::WrongAnswer { is_encoded: true })
+    }
+
+    /// Waits for the first response to a request that a server has accepted.
+    pub(super) async fn response_to(
+        &self,
+        call: &mut OpenRequest<'_>,
+    ) -> Result<Answer, CallError> {
         let end = tokio::select! {
             biased;
             end = &mut call.waiting.end => end,
@@ -26,8 +47,8 @@ where
             }
         };
 
-        let answer = match end {
-            Ok(End::Answer(answer)) => answer,
+        match end {
+            Ok(End::Answer(answer)) => Ok(answer),
             Ok(End::TimedOut) => {
                 let within = call.settings.within;
                 let may_have_run = call.cancel();
@@ -35,34 +56,18 @@ where
                     return Err(CallError::TimedOut { within });
                 }
                 // The request never left its lane. `Busy` tells the caller that a retry is safe.
-                return Err(call.settings.busy(&self.servers));
+                Err(call.settings.busy(&self.servers))
             }
             // A stopping node clears its table of waiting calls.
             Err(_cleared) => {
                 let may_have_run = call.cancel();
-                return Err(CallError::NodeStopped { may_have_run });
+                Err(CallError::NodeStopped { may_have_run })
             }
-        };
-        call.on_ended();
-
-        match answer.read(self.sender.namespace(), self.sender.host()) {
-            (Status::Answered, Some(answer)) => Ok(answer),
-            (Status::AnsweredErr, Some(answer)) => {
-                call.has_answered_err = true;
-                Ok(answer)
-            }
-            (Status::Answered | Status::AnsweredErr, None) => {
-                Err(CallError::WrongAnswer { is_encoded: true })
-            }
-            (Status::Panicked, _) => Err(CallError::Panicked),
-            (Status::TooLarge { len, max }, _) => Err(CallError::AnswerTooLarge { len, max }),
-            // The status is `Unencodable`, because notifications never reach this point.
-            _ => Err(CallError::WrongAnswer { is_encoded: false }),
         }
     }
 
     /// Waits until the request has failed or its server counts as lost, and returns the reason.
-    async fn failure_of(&self, receipt: &ReceiptCell) -> CallError {
+    pub(super) async fn failure_of(&self, receipt: &ReceiptCell) -> CallError {
         // A request is a job, so its receipt tells what has become of it.
         let outcome = poll_fn(|cx| receipt.poll(cx.waker())).await;
         let is_closed = self.sender.is_closed();

@@ -60,6 +60,17 @@ pub(super) struct Options<Req> {
 }
 
 impl<Req> Options<Req> {
+    pub(super) fn new() -> Self {
+        Self {
+            within: None,
+            to_completion: false,
+            trace: None,
+            copy: None,
+            retries: None,
+            hedge_after: None,
+        }
+    }
+
     /// Returns the maximum number of retries.
     pub(super) fn retries(&self) -> u32 {
         let is_idempotent = self.copy.is_some();
@@ -70,15 +81,7 @@ impl<Req> Options<Req> {
 
 impl<Req, Resp> PendingCall<Req, Resp> {
     pub(super) fn new(service: Arc<Service<Req, Resp>>, request: Req) -> Self {
-        let options = Options {
-            within: None,
-            to_completion: false,
-            trace: None,
-            copy: None,
-            retries: None,
-            hedge_after: None,
-        };
-        Self { state: State::New(NewCall { service, request, options }) }
+        Self { state: State::New(NewCall { service, request, options: Options::new() }) }
     }
 
     /// Changes the options. Has no effect once the call has been polled.

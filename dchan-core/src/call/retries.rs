@@ -4,6 +4,7 @@
 use parking_lot::Mutex;
 use tokio::time::{Duration, Instant};
 
+use super::CallError;
 use crate::{
     ReceiverId,
     lane::{Destination, Target},
@@ -75,7 +76,7 @@ impl RetryBudget {
     }
 
     /// Counts an idempotent call.
-    pub(super) fn on_call(&self) {
+    fn on_call(&self) {
         let mut state = self.0.lock();
         state.saved_calls = (state.saved_calls + 1).min(MAX_SAVED_CALLS);
     }
@@ -83,7 +84,7 @@ impl RetryBudget {
     /// As [`try_spend`](Self::try_spend), for a stream that has stalled, after its router has
     /// [learnt](Router::on_call_stalled) of that. The retry is free while another server is healthy: all streams at a
     /// hung server stall together, and its breaker already keeps their number from growing.
-    pub(super) fn try_spend_after_stall(&self, router: &Router) -> bool {
+    fn try_spend_after_stall(&self, router: &Router) -> bool {
         router.is_failing_over() || self.try_spend()
     }
 
@@ -102,6 +103,56 @@ impl RetryBudget {
         }
         state.free_requested += 1;
         state.free_requested <= FREE_RETRIES_PER_SECOND
+    }
+}
+
+/// Decides whether the failed requests of one call are followed by another.
+pub(super) struct Retries<'a> {
+    budget: &'a RetryBudget,
+    router: &'a Router,
+    left: u32,
+    pub(super) tried: Tried,
+    /// The error of the earlier requests.
+    earlier_error: Option<CallError>,
+}
+
+impl<'a> Retries<'a> {
+    /// Begins a call that may be retried `max` times. An idempotent one earns its client a share of a retry.
+    pub(super) fn new(
+        budget: &'a RetryBudget,
+        router: &'a Router,
+        max: u32,
+        is_idempotent: bool,
+    ) -> Self {
+        if is_idempotent {
+            budget.on_call();
+        }
+        Self { budget, router, left: max, tried: Tried::default(), earlier_error: None }
+    }
+
+    /// Handles the failure of a request. Returns the error of the call, unless the caller is to send another request.
+    pub(super) fn on_error(&mut self, error: CallError) -> Result<(), CallError> {
+        // The budget comes last, so that it is charged only for a retry that is sent.
+        let will_retry = error.is_retryable() && self.left > 0 && self.try_spend(&error);
+        if !will_retry {
+            return Err(self.give_up(error));
+        }
+
+        self.left -= 1;
+        self.earlier_error = Some(error);
+        Ok(())
+    }
+
+    fn try_spend(&self, error: &CallError) -> bool {
+        match error {
+            CallError::ItemTimedOut { .. } => self.budget.try_spend_after_stall(self.router),
+            _ => self.budget.try_spend(),
+        }
+    }
+
+    /// Returns the error of a call whose last request has failed with `error`.
+    pub(super) fn give_up(&mut self, error: CallError) -> CallError {
+        error.combine(self.earlier_error.take())
     }
 }
 

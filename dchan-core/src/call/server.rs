@@ -1,10 +1,6 @@
 //! The server side of a call: the task that receives the requests of a service, and calls the handler for each.
 
-use std::{
-    fmt,
-    panic::{AssertUnwindSafe, catch_unwind},
-    sync::Arc,
-};
+use std::{fmt, panic::AssertUnwindSafe, sync::Arc};
 
 use futures::{FutureExt, future::BoxFuture, poll};
 use serde::{Serialize, de::DeserializeOwned};
@@ -21,8 +17,9 @@ use super::{
 };
 use crate::{
     ReceiverId,
-    channel::{Job, Worker},
+    channel::{Job, OpenJob, Worker},
     metrics::CallTimes,
+    spans::OpenSpan,
     trace_context::{TraceContext, state_of},
 };
 
@@ -87,6 +84,28 @@ pub(crate) enum Order {
     FirstSuspension,
 }
 
+/// The application's handler of a server, with the way in which it answers: once, or with a stream.
+pub(crate) trait Handler<Req: Send + 'static>: Send + Sync + 'static {
+    const SERVES_STREAMS: bool;
+
+    /// Calls the handler for a request, and returns the future that runs it and answers the caller.
+    fn begin(&self, request: Req, call: AcceptedCall<Req>) -> BoxFuture<'static, ()>;
+}
+
+/// A call whose handler is about to be called.
+pub(crate) struct AcceptedCall<Req: Send + 'static> {
+    /// The request as a job, which is done once the answer is sent or given up.
+    pub(super) job: OpenJob<Request<Req>>,
+    pub(super) context: CallContext,
+    pub(super) span: OpenSpan,
+    pub(super) handling: Handling,
+    pub(super) answerer: Arc<Answerer>,
+    pub(super) caller: Caller,
+    pub(super) is_to_all: bool,
+    /// The first credit of a stream.
+    pub(super) credit: Option<u32>,
+}
+
 /// Accepts calls and runs their handlers.
 pub(crate) struct Serving<Req: Send + 'static, F> {
     pub(crate) worker: Worker<Request<Req>>,
@@ -94,17 +113,12 @@ pub(crate) struct Serving<Req: Send + 'static, F> {
     pub(crate) calls: Arc<Calls>,
 }
 
-impl<Req, F, Fut> Serving<Req, F>
-where
-    Req: DeserializeOwned + Send + 'static,
-    F: Fn(Req) -> Fut + Send + Sync + 'static,
-    Fut: Future<Output: Serialize + Send + 'static> + Send + 'static,
-{
+impl<Req: DeserializeOwned + Send + 'static, F: Handler<Req>> Serving<Req, F> {
     /// Spawns a task that serves the service `name` until the returned server is closed or dropped.
     pub(crate) fn start(self, name: &str, order: Order) -> Server {
         // Cancellations arrive at the receiver for answers.
         self.calls.listen();
-        let times = self.worker.answer_calls();
+        let times = self.worker.answer_calls(F::SERVES_STREAMS);
 
         let closing = CancellationToken::new();
         let (ending, ended) = watch::channel(());
@@ -128,6 +142,8 @@ where
         let shared = calls.peers.shared.clone();
         let turns = Turns::new(shared.clone(), order);
         let answerer = Arc::new(Answerer::new(calls.clone(), server, worker.namespace()));
+        // The first item of a caller's first stream must not wait for its lane to open.
+        let _opening_lanes = F::SERVES_STREAMS.then(|| answerer.open_lanes_early(server));
         let dispatcher = Arc::new(Dispatcher { server, handler, calls, answerer, times });
 
         let mut is_open = true;
@@ -160,7 +176,8 @@ where
             }
 
             let invocation = if has_turns { turns.lock_invocation().await } else { None };
-            let is_inline = !spawn_policy.should_spawn(arrived);
+            // The handler of a stream may compute for long without ever having to wait.
+            let is_inline = !F::SERVES_STREAMS && !spawn_policy.should_spawn(arrived);
             let measured_by = if is_inline { Some(spawn_policy.clone()) } else { None };
             let Some(mut answering) = dispatcher.begin(job, arrived, arrived, measured_by) else {
                 continue;
@@ -188,7 +205,7 @@ struct Dispatcher<F> {
 impl<F> Dispatcher<F> {
     /// Calls the handler for a request, and returns the future that runs it and answers the caller. Returns `None` if
     /// the call is over. The timeout counts from `arrived`, and the duration of the handler from `began`.
-    fn begin<Req, Fut>(
+    fn begin<Req>(
         &self,
         job: Job<Request<Req>>,
         arrived: Instant,
@@ -197,12 +214,12 @@ impl<F> Dispatcher<F> {
     ) -> Option<BoxFuture<'static, ()>>
     where
         Req: Send + 'static,
-        F: Fn(Req) -> Fut,
-        Fut: Future<Output: Serialize + Send + 'static> + Send + 'static,
+        F: Handler<Req>,
     {
         let from = job.from();
         let is_withdrawn = job.is_withdrawn();
-        let (Request { caller, id, within, trace, is_to_all, body }, mut job) = job.take_message();
+        let (Request { caller, id, within, trace, is_to_all, credit, body }, mut job) =
+            job.take_message();
         let calls = self.calls.clone();
         let call = (from, id);
 
@@ -221,23 +238,60 @@ impl<F> Dispatcher<F> {
             return None;
         }
 
+        // The deadline of a stream limits only the wait for its handler.
+        let to_completion = deadline.is_none() && !F::SERVES_STREAMS;
+        let deadline = deadline.filter(|_| !F::SERVES_STREAMS);
+        let answerer = self.answerer.clone();
+        let process = caller;
+        let caller = Caller { node: from, process, id, deadline };
+
+        if credit.is_some() != F::SERVES_STREAMS {
+            self.times.add_failed();
+            return Some(Box::pin(async move {
+                answerer.answer(&mut job, caller, Status::WrongKind, None::<()>).await;
+                job.done();
+            }));
+        }
+
         let trace = trace.map(|parent| TraceContext::new(parent, state_of(job.headers())));
         let context = CallContext { from, server: self.server, deadline, trace };
         let span = context.begin_span(job.channel());
 
+        let times = self.times.clone();
+        let handling = Handling {
+            calls,
+            call,
+            caller: process,
+            began,
+            deadline,
+            to_completion,
+            spawn_policy,
+            times,
+        };
+        let call =
+            AcceptedCall { job, context, span, handling, answerer, caller, is_to_all, credit };
+        Some(self.handler.begin(body, call))
+    }
+}
+
+impl<Req, F, Fut> Handler<Req> for F
+where
+    Req: Send + 'static,
+    F: Fn(Req) -> Fut + Send + Sync + 'static,
+    Fut: Future<Output: Serialize + Send + 'static> + Send + 'static,
+{
+    const SERVES_STREAMS: bool = false;
+
+    fn begin(&self, request: Req, call: AcceptedCall<Req>) -> BoxFuture<'static, ()> {
+        let AcceptedCall { mut job, context, span, handling, answerer, caller, is_to_all, .. } =
+            call;
+
         // Call the handler before spawning, so that handlers are called in the order of the requests. The handler can
         // panic both in this call and in the future that it returns.
-        let called =
-            catch_unwind(AssertUnwindSafe(|| context.enter(&span, || (self.handler)(body))));
+        let called = context.enter(&span, || self(request));
         // Boxed, because `answering` would otherwise reserve space for the handler's future several times.
-        let handler_future = called
-            .map(|future| Box::pin(context.run(span, AssertUnwindSafe(future).catch_unwind())));
+        let handler_future = called.map(|future| Box::pin(context.run(span, future)));
 
-        let times = self.times.clone();
-        let answerer = self.answerer.clone();
-        let handling = Handling { calls, call, caller, began, deadline, spawn_policy, times };
-
-        // The job is done once the answer is sent or given up. It frees its slot earlier if the answer has to wait.
         let answering = async move {
             let handled = match handler_future {
                 Ok(future) => handling.run(future).await,
@@ -247,16 +301,11 @@ impl<F> Dispatcher<F> {
                 if is_to_all && body.as_ref().is_some_and(is_err) {
                     status = Status::AnsweredErr;
                 }
-
-                let caller = Caller { node: from, process: caller, id, deadline };
-                // The reference is unique, because a shared one would need a request that is `Sync`.
-                let job = &mut job;
-                let mut on_waiting = move |bytes| job.on_answer_waiting(bytes);
-                answerer.answer(caller, status, body, &mut on_waiting).await;
+                answerer.answer(&mut job, caller, status, body).await;
             }
             job.done();
         };
         // The answer's `Serialize` implementation may panic. The job then fails, and the server keeps running.
-        Some(Box::pin(AssertUnwindSafe(answering).catch_unwind().map(drop)))
+        Box::pin(AssertUnwindSafe(answering).catch_unwind().map(drop))
     }
 }

@@ -12,7 +12,7 @@ use tokio::{
     time::Instant,
 };
 
-use super::calls::Answer;
+use super::answer::Answer;
 use crate::Timers;
 
 /// The deadlines of ended calls are purged once the heap has more entries than this, and more than twice as many as
@@ -84,11 +84,11 @@ impl WaitingCalls {
     }
 
     /// Delivers an answer, if the call is still waiting.
-    pub(super) fn answer(&self, id: u64, make_answer: impl FnOnce() -> Answer) {
+    pub(super) fn answer(&self, id: u64, answer: Answer) {
         // The lock ends with this statement, because sending to a call that is gone drops a value of the application.
         let waiting = self.table.lock().calls.remove(&id);
         if let Some(call) = waiting {
-            let _gone = call.send(End::Answer(make_answer()));
+            let _gone = call.send(End::Answer(answer));
         }
     }
 

@@ -27,6 +27,7 @@ pub use error::{
 pub(crate) use failure_log::log_suppressed_failures;
 pub use handler::describe_panic;
 pub(crate) use host::HostNode;
+pub(crate) use job::OpenJob;
 pub use job::{Done, Job};
 pub(crate) use job_info::FailureHook;
 pub use job_info::{FailedAttempt, FailureKind, JobInfo};

@@ -107,9 +107,13 @@ impl<T: Send + 'static> Worker<T> {
 
     /// Marks the worker's jobs as requests. Their senders wait for answers, so outcomes need not be reported
     /// immediately. Returns the metrics in which the server counts the calls.
-    pub(crate) fn answer_calls(&self) -> Arc<CallTimes> {
+    pub(crate) fn answer_calls(&self, serves_streams: bool) -> Arc<CallTimes> {
         self.shared.inbox.with(|core| core.answer_calls());
-        self.shared.inbox.calls.get_or_init(Arc::default).clone()
+        self.shared
+            .inbox
+            .calls
+            .get_or_init(|| Arc::new(CallTimes::new(serves_streams)))
+            .clone()
     }
 
     /// Stops accepting jobs, and hands back those that `recv` has not yet returned.

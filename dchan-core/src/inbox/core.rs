@@ -117,6 +117,14 @@ impl Core {
         self.state
     }
 
+    /// Returns the other nodes that have a lane to this inbox, once for each lane that has not ended.
+    pub(crate) fn remote_senders(&self) -> Vec<NodeId> {
+        let open = self.lanes.all().filter(|lane| !lane.has_ended());
+        open.filter(|lane| matches!(lane.source(), Source::Remote { .. }))
+            .map(InLane::node)
+            .collect()
+    }
+
     // ---- notifications ----
 
     /// Whether a sender must be notified or the receiver woken.

@@ -48,6 +48,7 @@ use std::{
 
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
+use tokio::sync::Notify;
 
 use crate::{
     LogLimit, Namespace, NodeId, ReceiverId,
@@ -90,6 +91,8 @@ pub(crate) struct Inbox {
     pub(crate) missed: MissedBroadcasts,
     /// The calls that a server has handled. Unset unless the inbox belongs to a server.
     pub(crate) calls: OnceLock<Arc<CallTimes>>,
+    /// Has a permit once another node has opened a lane. Only a server of streams waits for it.
+    pub(crate) lane_opened: Notify,
     /// Notified after each change, for tasks that wait for some state.
     changed: Changes,
 }
@@ -196,6 +199,7 @@ impl Inbox {
             failure_log: LogLimit::default(),
             missed: MissedBroadcasts::default(),
             calls: OnceLock::new(),
+            lane_opened: Notify::new(),
             changed: Changes::default(),
         })
     }

@@ -30,6 +30,8 @@ pub(crate) struct CallTimes {
     failed: AtomicU64,
     /// The same calls as `answered`, in the coarser buckets with round bounds that Prometheus gets.
     durations: Mutex<Durations>,
+    /// Whether the calls are streams, whose durations say little about the server.
+    pub(crate) serves_streams: bool,
 }
 
 /// The counters for a server's calls since it was opened.
@@ -37,18 +39,28 @@ pub(crate) struct CallTimes {
 pub struct CallCounts {
     /// A histogram of the answered calls by duration. [`limit`](Self::limit) returns the bound of each bucket.
     pub answered: Vec<u64>,
-    /// The number of calls that got no reply, because the handler panicked or was too slow for its caller.
+    /// The number of calls that got no reply, because the handler panicked or was too slow for its caller. A stream
+    /// counts here if it has ended with an error of its server, and as answered if it is whole.
     pub failed: u64,
 }
 
 impl Default for CallTimes {
     fn default() -> Self {
         let answered = [const { AtomicU64::new(0) }; BUCKETS];
-        Self { answered, failed: AtomicU64::new(0), durations: Mutex::default() }
+        Self {
+            answered,
+            failed: AtomicU64::new(0),
+            durations: Mutex::default(),
+            serves_streams: false,
+        }
     }
 }
 
 impl CallTimes {
+    pub(crate) fn new(serves_streams: bool) -> Self {
+        Self { serves_streams, ..Self::default() }
+    }
+
     pub(crate) fn add_answered(&self, took: Duration) {
         self.answered[bucket(took)].fetch_add(1, Relaxed);
         self.durations.lock().record(took);

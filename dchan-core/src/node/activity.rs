@@ -47,6 +47,8 @@ pub enum ActivityKind {
         running: u64,
         /// The counters for all calls that the server has handled.
         calls: CallCounts,
+        /// Whether the server answers with streams, so that the duration of a call is that of a whole stream.
+        serves_streams: bool,
     },
 }
 
@@ -180,8 +182,15 @@ impl Inbox {
 
             // A server is a worker too, so it must be recognised first.
             if let (Some(service), Some(calls)) = (self.namespace.service(), self.calls.get()) {
+                let serves_streams = calls.serves_streams;
                 let calls = calls.read();
-                return ActivityKind::Server { service: service.into(), places, running, calls };
+                return ActivityKind::Server {
+                    service: service.into(),
+                    places,
+                    running,
+                    calls,
+                    serves_streams,
+                };
             }
             if !core.is_worker() {
                 return ActivityKind::Receiver { taken: core.taken() };

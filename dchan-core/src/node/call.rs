@@ -6,7 +6,7 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use super::{Node, open::Opening};
 use crate::{
-    call::{Client, Order, Request, Server, Serving, service},
+    call::{Client, Handler, Order, Request, Server, Serving, service},
     channel::OpenError,
     router::{Choice, Pick},
 };
@@ -18,8 +18,8 @@ const DEFAULT_CONCURRENCY: usize = 256;
 #[must_use = "a server is opened when this is awaited"]
 pub struct OpenServer<Req, F> {
     node: Node,
-    name: String,
-    handler: F,
+    pub(super) name: String,
+    pub(super) handler: F,
     at_once: usize,
     order: Order,
     request: PhantomData<fn(Req)>,
@@ -29,7 +29,7 @@ pub struct OpenServer<Req, F> {
 #[must_use = "a client is opened when this is awaited"]
 pub struct OpenClient<Req, Resp> {
     node: Node,
-    name: String,
+    pub(super) name: String,
     choice: Choice,
     types: PhantomData<fn(Req) -> Resp>,
 }
@@ -81,14 +81,7 @@ impl Node {
         F: Fn(Req) -> Fut + Send + Sync + 'static,
         Fut: Future<Output: Serialize + Send + 'static> + Send + 'static,
     {
-        OpenServer {
-            node: self.clone(),
-            name: name.into(),
-            handler,
-            at_once: DEFAULT_CONCURRENCY,
-            order: Order::Invocation,
-            request: PhantomData,
-        }
+        OpenServer::new(self, name, handler)
     }
 
     /// Opens a request/reply client for the service `name`. Configure the returned [`OpenClient`], then await it.
@@ -123,6 +116,17 @@ impl Node {
 }
 
 impl<Req, F> OpenServer<Req, F> {
+    pub(super) fn new(node: &Node, name: &str, handler: F) -> Self {
+        Self {
+            node: node.clone(),
+            name: name.into(),
+            handler,
+            at_once: DEFAULT_CONCURRENCY,
+            order: Order::Invocation,
+            request: PhantomData,
+        }
+    }
+
     /// Sets the server's concurrency: the maximum number of calls that it processes at the same time.
     ///
     /// The value is clamped to the range 1 to 100,000. The default is 256. Additional calls wait on the calling node
@@ -193,17 +197,12 @@ impl<Req, Resp> OpenClient<Req, Resp> {
     }
 }
 
-impl<Req, F, Fut> IntoFuture for OpenServer<Req, F>
-where
-    Req: DeserializeOwned + Send + 'static,
-    F: Fn(Req) -> Fut + Send + Sync + 'static,
-    Fut: Future<Output: Serialize + Send + 'static> + Send + 'static,
-{
-    type Output = Result<Server, OpenError>;
-    type IntoFuture = Opening<Server>;
-
+impl<Req: DeserializeOwned + Send + 'static, F> OpenServer<Req, F> {
     /// Opens a worker for the requests, and starts answering them.
-    fn into_future(self) -> Self::IntoFuture {
+    pub(super) fn open(self) -> Opening<Server>
+    where
+        F: Handler<Req>,
+    {
         self.node.inner().clone().opening(async move {
             let channel = service(&self.name)?;
             let open_worker = self.node.worker::<Request<Req>>(channel.as_str());
@@ -215,6 +214,37 @@ where
     }
 }
 
+impl<Req: Serialize + Send + 'static, Resp: Send + 'static> OpenClient<Req, Resp> {
+    /// Opens a sender for the requests, and passes the client to `wrap`. Servers need not exist yet.
+    pub(super) fn open<C: Send + 'static>(self, wrap: fn(Client<Req, Resp>) -> C) -> Opening<C> {
+        self.node.inner().clone().opening(async move {
+            let channel = service(&self.name)?;
+            // A server of streams opens its lane of answers as soon as it learns of the sender.
+            let calls = self.node.inner().calls.clone();
+            calls.listen();
+
+            let mut open_sender = self.node.sender::<Request<Req>>(channel.as_str());
+            open_sender.options.choice = self.choice;
+            let sender = open_sender.await?;
+            Ok(wrap(Client::new(&self.name, sender, calls)))
+        })
+    }
+}
+
+impl<Req, F, Fut> IntoFuture for OpenServer<Req, F>
+where
+    Req: DeserializeOwned + Send + 'static,
+    F: Fn(Req) -> Fut + Send + Sync + 'static,
+    Fut: Future<Output: Serialize + Send + 'static> + Send + 'static,
+{
+    type Output = Result<Server, OpenError>;
+    type IntoFuture = Opening<Server>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        self.open()
+    }
+}
+
 impl<Req, Resp> IntoFuture for OpenClient<Req, Resp>
 where
     Req: Serialize + Send + 'static,
@@ -223,16 +253,7 @@ where
     type Output = Result<Client<Req, Resp>, OpenError>;
     type IntoFuture = Opening<Client<Req, Resp>>;
 
-    /// Opens a sender for the requests. Servers need not exist yet.
     fn into_future(self) -> Self::IntoFuture {
-        self.node.inner().clone().opening(async move {
-            let channel = service(&self.name)?;
-            let mut open_sender = self.node.sender::<Request<Req>>(channel.as_str());
-            open_sender.options.choice = self.choice;
-            let sender = open_sender.await?;
-
-            let calls = self.node.inner().calls.clone();
-            Ok(Client::new(&self.name, sender, calls))
-        })
+        self.open(|client| client)
     }
 }

@@ -32,6 +32,7 @@ mod retired;
 mod routers;
 mod runtime;
 mod shutdown;
+mod stream;
 mod subjects;
 mod tags;
 mod tap;
@@ -81,6 +82,7 @@ pub use queue::{
     BegunJob, EncodedJob, FencedOutcome, JobState, LentJob, Loan, QueueHost, QueueSender,
 };
 pub use shutdown::{FinalCalls, ShutdownError};
+pub use stream::{OpenStreamClient, OpenStreamServer};
 pub use subjects::{OpenPublishOnly, OpenSubjects};
 pub use tags::TagError;
 pub use work::{OpenWorker, TimedWorker};

@@ -200,6 +200,11 @@ impl Peers {
         Some(self.peer(id, None))
     }
 
+    /// Returns the last process of another node that this node was connected to.
+    pub(crate) fn process_of(&self, node: NodeId) -> Option<Boot> {
+        self.known(node)?.boot()
+    }
+
     /// Whether `process` is the last process of its node that this node was connected to, and is not presumed gone.
     /// Always `true` for this process, and `false` for a process that was never connected.
     pub(crate) fn may_live(&self, node: NodeId, process: Boot) -> bool {

@@ -117,6 +117,6 @@ pub(crate) use self::{
     local::LocalLane,
     losses::Losses,
     receivers::LaneSnapshot,
-    selection::{OpenCall, Outgoing, Reserved, Unassigned},
+    selection::{LinePosition, OpenCall, Outgoing, Reserved, Unassigned},
     values::{LocalItem, Values},
 };

@@ -16,6 +16,14 @@ pub(super) use self::{
 };
 pub(crate) use self::{open_call::OpenCall, outgoing::Outgoing, reserved::Reserved};
 
+/// Where a sender stands in the line of those that wait for credit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum LinePosition {
+    /// It does not wait, and must leave enough credit for those that do.
+    Outside,
+    First,
+}
+
 /// Why no lane has accepted a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Unassigned {

@@ -69,10 +69,12 @@ impl Peer {
         // Both nodes derive the ids of the lane's jobs from this, so the ids need not be sent.
         let origin = self.boot().map(|sender| JobOrigin::new(sender, &[id.0])).unwrap_or_default();
 
-        let is_open = self.incoming.open(connection, id, attach, inbox, self.clone(), origin);
+        let is_open =
+            self.incoming.open(connection, id, attach, inbox.clone(), self.clone(), origin);
         if !is_open {
             return;
         }
+        inbox.lane_opened.notify_one();
 
         // An idle connection returns to frequent heartbeats.
         self.on_used();

@@ -28,7 +28,7 @@ use crate::{
     lane::{Encoding, Key, Message, Meta},
     peers::{LaneOwner, OutLane},
     router::{
-        LocalLane, Outgoing, Reserved, Route, Unassigned,
+        LinePosition, LocalLane, Outgoing, Reserved, Route, Unassigned,
         admission::Claim,
         encode::is_encoding,
         keys::{KeySlot, KnownSlot},
@@ -96,6 +96,32 @@ impl Router {
             self.ask_for_credit();
         }
         assigned
+    }
+
+    /// Puts a message into a lane to another process, and returns the size in which it arrives there. Only a sender in
+    /// [`attempt_in_line`](Self::attempt_in_line) is the first in line.
+    pub(crate) fn assign_counted(
+        &self,
+        message: &mut Outgoing,
+        position: LinePosition,
+    ) -> Result<u64, Unassigned> {
+        message.check_not_encoding()?;
+        self.gate.check()?;
+
+        let mut len = 0;
+        let mut put = |route: &Route, claim| match route {
+            Route::Remote(lane) => {
+                self.writer.put_remote_counted(lane, message, claim, None, Some(&mut len))
+            }
+            Route::Local(_) => None,
+        };
+        let found = match (position, self.routes.only()) {
+            (LinePosition::Outside, Some(only)) => put(only, Claim::Beyond(self.demand.total())),
+            (LinePosition::Outside, None) => self.first_lane(put),
+            (LinePosition::First, _) => self.first_lane_or_ask(&mut put),
+        };
+        message.result(found)?;
+        Ok(len)
     }
 
     /// Calls `visit` with each lane, the preferred one first, until it returns something. A lane that was added a
@@ -217,6 +243,12 @@ impl Router {
             return Err(Unassigned::Closed);
         }
         message.result_of_put(found)
+    }
+
+    /// Waits in line, and calls `attempt` until it returns something. `None` if the router is closed. For a message that can
+    /// be completed only at the moment when it is [assigned](Self::assign_counted).
+    pub(crate) async fn attempt_in_line<R>(&self, attempt: impl FnMut() -> Option<R>) -> Option<R> {
+        self.wait_in_line(WaitingSender::begin(self), attempt).await
     }
 
     /// Waits in line, and calls `visit` with each lane until it returns something. `None` if the router is closed.

@@ -70,7 +70,7 @@ impl<V: Payload + ?Sized> Outgoing<V> {
     /// Returns the encoded size, for a lane within this process. `None` if no lane can accept the message: it has a
     /// [fault](Self::fault) then.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(in crate::router) fn measure(&mut self, max: u64) -> Option<u32> {
+    pub(crate) fn measure(&mut self, max: u64) -> Option<u32> {
         if self.bytes.is_none() {
             let headers = self.meta.as_ref().map_or(0, Meta::headers_size);
             match size(self.value.get()?).map(|len| len + headers) {

@@ -75,6 +75,19 @@ impl LaneWriter {
         claim: Claim,
         key_slot: Option<KeySlot<'_>>,
     ) -> Option<Put> {
+        self.put_remote_counted(lane, message, claim, key_slot, None)
+    }
+
+    /// As [`put_remote_inlined`](Self::put_remote_inlined), and stores the size of an accepted message in `len`.
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    pub(in crate::router) fn put_remote_counted(
+        &self,
+        lane: &Arc<OutLane>,
+        message: &mut Outgoing,
+        claim: Claim,
+        key_slot: Option<KeySlot<'_>>,
+        len: Option<&mut u64>,
+    ) -> Option<Put> {
         // The closure runs under the lock of the lane. It returns `None` if another lane may be tried.
         lane.send_with_credit(
             #[cfg_attr(not(debug_assertions), inline(always))]
@@ -89,6 +102,7 @@ impl LaneWriter {
                     return None;
                 }
 
+                let bytes_before = out.lane.accepted().bytes;
                 let Outgoing { value, flags, meta, .. } = message;
                 let accepted = self.accept_inlined(out, value.get()?, *flags, meta.as_mut());
                 if let Err(fault) = accepted {
@@ -98,6 +112,9 @@ impl LaneWriter {
                     return Some(Put::Faulty);
                 }
 
+                if let Some(len) = len {
+                    *len = out.lane.accepted().bytes - bytes_before;
+                }
                 out.on_credit_used();
                 if let Some(key_slot) = key_slot {
                     // The key is needed if the message is returned. The hash slot stays here until the message is

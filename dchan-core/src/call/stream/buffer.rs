@@ -1,0 +1,137 @@
+//! The items of a stream that have arrived and are not read yet.
+
+use std::{collections::VecDeque, sync::Arc};
+
+use bytes::Bytes;
+use serde::de::DeserializeOwned;
+
+use super::credit::cost_of;
+use crate::{
+    Namespace,
+    call::{
+        answer::{Answer, decode_response},
+        envelope::{EncodedResponse, Status},
+    },
+    channel::HostNode,
+    inbox::AnnouncedType,
+};
+
+/// Smaller items are copied out of their frame. Otherwise each could keep a whole frame of other streams in memory.
+const MIN_SHARED_BYTES: usize = 16 * 1024;
+/// No item is added to a [`Chunk::Packed`] of this size, so that memory is freed as the items are read.
+const MAX_PACKED_BYTES: usize = 32 * 1024;
+/// The size of the length in front of a packed item.
+const LENGTH_BYTES: usize = size_of::<u16>();
+
+/// The unread items of a stream, oldest first.
+#[derive(Default)]
+pub(crate) struct Buffer {
+    chunks: VecDeque<Chunk>,
+}
+
+/// Consecutive items, which the reader takes at once. None is empty while it is in a [`Buffer`].
+pub(crate) enum Chunk {
+    /// Small responses of one type, each behind its length. `at` is the position of the next.
+    Packed { bytes: Vec<u8>, at: usize, announced_type: Option<Arc<AnnouncedType>> },
+    /// A large item, or one from this process. `None` once it is read.
+    Single { item: Option<Answer>, len: u64 },
+}
+
+impl Buffer {
+    /// Adds the encoded response `message`, which is a part of `frame`.
+    #[inline]
+    pub(crate) fn push_encoded(
+        &mut self,
+        frame: &Bytes,
+        message: &[u8],
+        announced_type: Option<&Arc<AnnouncedType>>,
+    ) {
+        if message.len() >= MIN_SHARED_BYTES {
+            let item = Answer::Remote(EncodedResponse {
+                status: Status::Answered,
+                message: frame.slice_ref(message),
+                announced_type: announced_type.cloned(),
+            });
+            return self.push(item, message.len() as u64);
+        }
+
+        if let Some(Chunk::Packed { bytes, announced_type: last_type, .. }) = self.chunks.back_mut()
+            && bytes.len() < MAX_PACKED_BYTES
+            && last_type.as_ref().map(Arc::as_ptr) == announced_type.map(Arc::as_ptr)
+        {
+            return pack(bytes, message);
+        }
+
+        let mut bytes = Vec::with_capacity(LENGTH_BYTES + message.len());
+        pack(&mut bytes, message);
+        let announced_type = announced_type.cloned();
+        self.chunks.push_back(Chunk::Packed { bytes, at: 0, announced_type });
+    }
+
+    /// Adds an item whose response has, or would have, `len` bytes.
+    pub(super) fn push(&mut self, item: Answer, len: u64) {
+        self.chunks.push_back(Chunk::Single { item: Some(item), len });
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.chunks.is_empty()
+    }
+
+    pub(crate) fn pop(&mut self) -> Option<Chunk> {
+        let chunk = self.chunks.pop_front();
+        if chunk.is_none() {
+            // A stream that has caught up keeps no memory from a burst.
+            self.chunks.shrink_to(4);
+        }
+        chunk
+    }
+}
+
+#[inline]
+fn pack(bytes: &mut Vec<u8>, message: &[u8]) {
+    const { assert!(MIN_SHARED_BYTES <= u16::MAX as usize) };
+    bytes.extend_from_slice(&(message.len() as u16).to_le_bytes());
+    bytes.extend_from_slice(message);
+}
+
+/// Returns the packed response at the position `at`, and moves that position past it.
+#[inline]
+fn unpack<'a>(bytes: &'a [u8], at: &mut usize) -> &'a [u8] {
+    let len = u16::from_le_bytes([bytes[*at], bytes[*at + 1]]);
+    let start = *at + LENGTH_BYTES;
+    *at = start + usize::from(len);
+    &bytes[start..*at]
+}
+
+impl Chunk {
+    /// A chunk without items.
+    pub(super) const EMPTY: Self = Self::Single { item: None, len: 0 };
+
+    #[inline]
+    pub(crate) fn is_empty(&self) -> bool {
+        match self {
+            Self::Packed { bytes, at, .. } => *at == bytes.len(),
+            Self::Single { item, .. } => item.is_none(),
+        }
+    }
+
+    /// Removes the next item of a chunk that is not empty, and returns it with its cost. The item is `None` if it has
+    /// another type. `service` and `host` are as for [`Answer::read`].
+    #[inline]
+    pub(super) fn take<T: DeserializeOwned + 'static>(
+        &mut self,
+        service: &Namespace,
+        host: &Arc<dyn HostNode>,
+    ) -> (Option<T>, u64) {
+        match self {
+            Self::Packed { bytes, at, announced_type } => {
+                let message = unpack(bytes, at);
+                let item = decode_response(message, announced_type.as_deref(), service, host);
+                (item, cost_of(message.len() as u64))
+            }
+            Self::Single { item, len } => {
+                (item.take().and_then(|item| item.read(service, host)), cost_of(*len))
+            }
+        }
+    }
+}
