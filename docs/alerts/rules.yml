@@ -155,7 +155,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The server of {{ $labels.call }} on {{ $labels.instance }} leaves calls unanswered."
-          description: "Its handler panics, or takes longer than its callers wait."
+          description: "Its handler panics, takes longer than its callers wait, or fails its streams."
 
       - alert: DchanNoReceiver
         expr: dchan_sends_waiting + dchan_homeless_messages > 0 and dchan_receivers == 0

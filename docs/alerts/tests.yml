@@ -268,7 +268,7 @@ tests:
           - exp_labels: {severity: warning, instance: a, call: price}
             exp_annotations:
               summary: "The server of price on a leaves calls unanswered."
-              description: "Its handler panics, or takes longer than its callers wait."
+              description: "Its handler panics, takes longer than its callers wait, or fails its streams."
 
   - interval: 1m
     input_series:

@@ -241,6 +241,8 @@ pub struct FailureReport {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct ServerReport {
     pub service: String,
+    /// Whether its calls are streams, whose latency is their whole duration.
+    pub serves_streams: bool,
     /// The number of slots, which is the concurrency limit.
     pub places: u64,
     pub running: u64,

@@ -245,7 +245,7 @@ impl Recorder {
             ActivityKind::Worker(worker) => {
                 report.workers.push(series.worker(now, channel, worker));
             }
-            ActivityKind::Server { service, places, running, calls } => {
+            ActivityKind::Server { service, places, running, calls, serves_streams } => {
                 series.done.record(now, calls.answered.iter().sum());
                 series.failed.record(now, calls.failed);
                 if self.ends_minute {
@@ -254,6 +254,7 @@ impl Recorder {
 
                 report.servers.push(ServerReport {
                     service,
+                    serves_streams,
                     places,
                     running,
                     answered: series.done.per_second(),

@@ -212,6 +212,7 @@ pub struct ServiceRow {
     /// The number of calls per second.
     pub rate: f64,
     /// The number of calls per second that end without a reply, because the handler panicked or the caller timed out.
+    /// Streams that fail count too.
     pub errors: f64,
     /// The median latency at the server in milliseconds, or `None` if there were no calls in the last minute.
     pub p50: Option<f64>,

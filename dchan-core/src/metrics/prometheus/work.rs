@@ -330,13 +330,13 @@ impl Text {
 
         let family = counter(
             "dchan_server_calls_failed_total",
-            "Calls without a reply, because the handler panicked or missed the deadline.",
+            "Calls whose handler panicked or missed the deadline, and streams that failed.",
         );
         self.values(family, &servers, |server| server.failed);
 
         let family = histogram(
             "dchan_server_call_seconds",
-            "Time that the handler took for an answered call.",
+            "Time that the handler took for an answered call or a whole stream.",
         );
         self.histograms(family, &servers, |server| Some(&server.answered));
     }

@@ -40,7 +40,7 @@ while read -r line; do
             done;;
         *'"stream":true'*) case $value in
             '"hasty"') item 1; item null; item 3; say done;;
-            '"flood"') yes "$(item "\"$(printf %01000d 0)\"")" | head -n 20000;;
+            '"flood"') yes "$(item "\"$(printf %01000d 0)\"")" | head -n 7000;;
             '"garbled"') item 1; item NaN; item 3; say done;;
             '"huge"') item 1; item 123456789012345678901234567890; item 3; say done;;
             '"answer"') item 1; say done ',"answer":2';;

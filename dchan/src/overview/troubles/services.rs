@@ -8,7 +8,7 @@ const SLOW_FACTOR: f64 = 5.0;
 const MIN_SLOW_MILLIS: f64 = 10.0;
 
 pub(super) fn find(row: &ServiceRow, parts: Option<&ServiceParts<'_>>) -> Vec<Trouble> {
-    no_servers(row, parts).into_iter().chain(slow(row)).collect()
+    no_servers(row, parts).into_iter().chain(slow(row, parts)).collect()
 }
 
 fn no_servers(row: &ServiceRow, parts: Option<&ServiceParts<'_>>) -> Option<Trouble> {
@@ -28,7 +28,12 @@ fn no_servers(row: &ServiceRow, parts: Option<&ServiceParts<'_>>) -> Option<Trou
     Some(trouble)
 }
 
-fn slow(row: &ServiceRow) -> Option<Trouble> {
+fn slow(row: &ServiceRow, parts: Option<&ServiceParts<'_>>) -> Option<Trouble> {
+    // A stream lasts as long as its content and its reader need, which says nothing about its server.
+    if parts.is_some_and(|parts| parts.servers.iter().any(|(_, server)| server.serves_streams)) {
+        return None;
+    }
+
     let p99 = row.p99?;
     let usual = row.usual?;
     if p99 < MIN_SLOW_MILLIS || p99 < usual * SLOW_FACTOR {

@@ -1,6 +1,7 @@
 use dchan_core::{Founder, NodeId};
 use dchan_report::internal::{
-    FailureReport, LeaderReport, QueueReport, Report, SendersReport, ShortageReport, WorkerReport,
+    FailureReport, LeaderReport, QueueReport, Report, SendersReport, ServerReport, ShortageReport,
+    WorkerReport,
 };
 
 use super::*;
@@ -271,6 +272,27 @@ fn a_slow_service_with_room_waits_for_something() {
     assert_eq!(of(&row)[0][3], "Check what the handlers are waiting for.");
     assert_eq!(of(&ServiceRow { busy: 8, ..row.clone() })[0][3], "Start another server.");
     assert!(of(&ServiceRow { p99: Some(9.0), ..row }).is_empty());
+}
+
+#[test]
+fn long_streams_do_not_make_a_service_slow() {
+    let row = ServiceRow {
+        name: "infer".into(),
+        p99: Some(60_000.0),
+        usual: Some(500.0),
+        ..ServiceRow::default()
+    };
+    let snapshot = Snapshot { services: vec![row], ..Snapshot::default() };
+
+    for (serves_streams, expected) in [(false, &["slow"][..]), (true, &[])] {
+        let server = ServerReport { serves_streams, ..ServerReport::default() };
+        let mut parts = Parts::default();
+        parts.services.insert(
+            "infer",
+            ServiceParts { servers: vec![("a", &server)], ..ServiceParts::default() },
+        );
+        assert_eq!(kinds(&found(&snapshot, &parts)), expected);
+    }
 }
 
 #[test]
