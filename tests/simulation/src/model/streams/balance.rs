@@ -29,9 +29,14 @@ fn retry(run: &Run<'_>, streams: &Streams<'_>, stream: &Stream<'_>) -> Verdict {
         return Ok(());
     };
 
+    // A new client may not have reached all servers yet.
+    if first.ended_at() < stream.options.client_since + longest_transit(run) {
+        return Ok(());
+    }
+
     let period = stream.called.at..second.began.at;
     let servers = streams.steady_servers(run, stream.options.service, period);
-    let has_choice = servers.iter().any(|server| server.process != first.process);
+    let has_choice = servers.iter().any(|server| !may_be_skipped(streams, stream, server.number));
     require!(
         first.server != second.server || !has_choice,
         "the stream {} is retried on the server {}, which it has tried",
@@ -39,6 +44,14 @@ fn retry(run: &Run<'_>, streams: &Streams<'_>, stream: &Stream<'_>) -> Verdict {
         first.server
     );
     Ok(())
+}
+
+/// Whether the circuit breaker of a stream's client may be open for a server. It is for one that the stream has tried.
+fn may_be_skipped(streams: &Streams<'_>, stream: &Stream<'_>, server: u64) -> bool {
+    streams.handlers_on(server).any(|(other, _)| {
+        let may_have_failed = other.options.retries > 0 || matches!(other.over, Some((_, Err(_))));
+        other.process == stream.process && may_have_failed
+    })
 }
 
 /// Checks that no server was less busy than the chosen one, by whatever the client may have known of them.
