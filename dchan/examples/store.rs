@@ -88,7 +88,15 @@ impl Store {
     /// Sends the request to all servers, and returns the newest entry among the first majority to
     /// reply.
     async fn ask(&self, request: Request) -> Result<Entry, QuorumError<Entry>> {
-        let answers = self.0.call_all(request).out_of(SERVERS).majority().await?;
+        let is_read = matches!(request, Request::Read { .. });
+        let mut call = self.0.call_all(request).out_of(SERVERS);
+        if is_read {
+            // A slow server must still get each write, but reads that nobody waits for would
+            // only put it further behind.
+            call = call.cancel_rest();
+        }
+
+        let answers = call.majority().await?;
         Ok(answers.into_iter().map(|(_, entry)| entry).max().unwrap_or_default())
     }
 }

@@ -158,8 +158,8 @@ impl<'a> OpenRequest<'a> {
     /// Updates the server's circuit breaker, which makes the router avoid a server that keeps failing. An error that is
     /// not the server's fault counts neither way, and a stream that has stalled opens the breaker at once.
     pub(super) fn update_breaker(&self, error: Option<&CallError>) {
-        if let Some(CallError::ItemTimedOut { .. }) = error {
-            return self.router.on_call_stalled(&self.receipt);
+        if let Some(CallError::ItemTimedOut { within }) = error {
+            return self.router.on_call_stalled(&self.receipt, *within);
         }
 
         let has_failed = error.is_some_and(CallError::is_fault_of_server);

@@ -6,7 +6,8 @@
 //! breaker.
 //!
 //! A stream that *stalls* has cost its caller a whole timeout, so one is enough to open the breaker. That pause is served
-//! in full: the server's older streams may still end well, and say nothing about new ones.
+//! in full: the server's older streams may still end well, and say nothing about new ones. Some streams never end, so
+//! the breaker also closes if the trials have had ample time to stall, and none has.
 //!
 //! A receiver is *healthy* if it is connected and its breaker is closed. Senders *skip* a paused receiver only while a
 //! healthy one exists. Without one, the least bad receiver gets the messages, so a pause never delays a message.
@@ -79,16 +80,17 @@ struct Record {
     pauses: u32,
     /// The end of the last pause or, during a trial, the time at which another trial may start.
     until: Instant,
-    is_on_trial: bool,
-    /// A stall has begun or prolonged the present pause.
-    has_stalled: bool,
+    /// When the first trial since the last pause began. `None` if the receiver is not on trial.
+    on_trial_since: Option<Instant>,
+    /// If a stall has begun or prolonged the last pause, the timeout of that stream.
+    stalled_after: Option<Duration>,
     /// How many jobs the worker had done at its last failure. A higher count shows that it has succeeded since.
     done: u64,
 }
 
 impl Record {
     fn new(done: u64, now: Instant) -> Self {
-        Self { failures: 0, pauses: 0, until: now, is_on_trial: false, has_stalled: false, done }
+        Self { failures: 0, pauses: 0, until: now, on_trial_since: None, stalled_after: None, done }
     }
 
     fn is_paused(&self, now: Instant) -> bool {
@@ -97,14 +99,22 @@ impl Record {
 
     /// Whether the receiver is paused and not on trial, so that all its messages were started before the pause.
     fn is_resting(&self, now: Instant) -> bool {
-        self.is_paused(now) && !self.is_on_trial
+        self.is_paused(now) && self.on_trial_since.is_none()
+    }
+
+    /// Whether the trials of a server that had stalled would have stalled too by now.
+    fn has_passed_trial(&self, now: Instant) -> bool {
+        let (Some(since), Some(timeout)) = (self.on_trial_since, self.stalled_after) else {
+            return false;
+        };
+        now.duration_since(since) > timeout.saturating_mul(2)
     }
 
     /// Begins the next pause, and returns its length.
     fn pause(&mut self, now: Instant) -> Duration {
         self.pauses = self.pauses.saturating_add(1);
-        self.is_on_trial = false;
-        self.has_stalled = false;
+        self.on_trial_since = None;
+        self.stalled_after = None;
 
         let pause = PAUSES.after(self.pauses);
         self.until = now + pause;
@@ -158,8 +168,14 @@ impl Breaker {
         Some(record.pause(now))
     }
 
-    /// Pauses a server at which a stream has stalled. Returns the pause, unless the present one has only begun again.
-    pub(super) fn on_stall(&self, server: ReceiverId, now: Instant) -> Option<Duration> {
+    /// Pauses a server at which a stream has had no item for `timeout`. Returns the pause, unless the present one has only
+    /// begun again.
+    pub(super) fn on_stall(
+        &self,
+        server: ReceiverId,
+        timeout: Duration,
+        now: Instant,
+    ) -> Option<Duration> {
         let mut failing = self.failing.lock();
         self.has_failures.store(true, Relaxed);
         let record = failing.receivers.entry(server).or_insert_with(|| Record::new(0, now));
@@ -172,7 +188,7 @@ impl Breaker {
             Some(record.pause(now))
         };
         record.failures = record.failures.max(FAILURE_THRESHOLD);
-        record.has_stalled = true;
+        record.stalled_after = Some(timeout);
         new_pause
     }
 
@@ -189,7 +205,7 @@ impl Breaker {
             record.done = done;
             return;
         }
-        if record.has_stalled && record.is_resting(Instant::now()) {
+        if record.stalled_after.is_some() && record.is_resting(Instant::now()) {
             return;
         }
 
@@ -223,7 +239,7 @@ impl Breaker {
         }
 
         let until = now + PAUSES.after(record.pauses);
-        record.is_on_trial = true;
+        record.on_trial_since.get_or_insert(now);
         record.until = until;
         failing.has_new_trial |= failing.has_healthy;
         Some(until)
@@ -245,6 +261,7 @@ impl Breaker {
         failing
             .receivers
             .retain(|receiver, _| routes.iter().any(|route| route.receiver() == *receiver));
+        failing.receivers.retain(|_, record| !record.has_passed_trial(now));
         failing.has_healthy = answered.iter().any(|receiver| failing.is_closed(*receiver));
         let has_pauses = failing.receivers.values().any(|record| record.pauses > 0);
         self.has_failures.store(!failing.receivers.is_empty(), Relaxed);

@@ -315,11 +315,11 @@ impl Router {
         }
     }
 
-    /// Records that the next item of a stream has not come in time, which opens the circuit breaker of its server at
-    /// once (rule `call-stall`). `receipt` belongs to the stream's request.
-    pub(crate) fn on_call_stalled(&self, receipt: &ReceiptCell) {
+    /// Records that the next item of a stream has not come within `timeout`, which opens the circuit breaker of its server
+    /// at once (rule `call-stall`). `receipt` belongs to the stream's request.
+    pub(crate) fn on_call_stalled(&self, receipt: &ReceiptCell, timeout: Duration) {
         if let Some(Target { receiver, .. }) = receipt.target() {
-            self.change(|dispatch| dispatch.on_stall(receiver));
+            self.change(|dispatch| dispatch.on_stall(receiver, timeout));
         }
     }
 }

@@ -264,8 +264,8 @@ impl Dispatch<'_> {
     }
 
     /// Opens the circuit breaker of a server at which a stream has stalled.
-    pub(super) fn on_stall(&mut self, server: ReceiverId) {
-        let pause = self.router.breaker.on_stall(server, Instant::now());
+    pub(super) fn on_stall(&mut self, server: ReceiverId, timeout: Duration) {
+        let pause = self.router.breaker.on_stall(server, timeout, Instant::now());
         self.effects.paused = pause.map(|pause| (server, pause));
     }
 

@@ -11,6 +11,7 @@ use crate::{
         Cluster,
         cluster::{kill, remove},
         log_file::LogFile,
+        node,
     },
 };
 
@@ -294,4 +295,73 @@ async fn only_answers_that_pass_count() {
     let error = client.call_all(2).out_of(3).majority().await.unwrap_err();
     assert_eq!(error.answers, [(a, Err(0)), (b, Err(1))]);
     assert_eq!(error.to_string(), "2 of 3 servers answered, of which 2 did not count: expected 2");
+}
+
+#[tokio::test(start_paused = true)]
+async fn reads_that_cancel_the_rest_leave_a_slow_server_ready() {
+    let replicas = Replicas::start().await;
+    for n in 0..1000 {
+        replicas.call(n).out_of(3).cancel_rest().majority().await.unwrap();
+    }
+    replicas.cluster.b.clone().shutdown().await.unwrap();
+
+    let began = Instant::now();
+    replicas.call(1000).out_of(3).cancel_rest().majority().await.unwrap();
+    assert!(began.elapsed() < 3 * SLOW, "{:?}", began.elapsed());
+    assert_eq!(replicas.given_up(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_error_of_a_quorum_names_the_slow_server_beside_a_lost_one() {
+    let replicas = Replicas::start().await;
+    let Cluster { b, c, .. } = &replicas.cluster;
+    replicas.write(1000).await;
+    kill(b).await;
+
+    let all = replicas.call(1000).all().await.unwrap_err();
+    assert_eq!(all.unanswered, [c.id()]);
+    assert!(all.to_string().contains(&format!("node {}: no answer yet", c.id())), "{all}");
+
+    let majority = replicas.call(1001).within(5 * SLOW).out_of(3).majority().await.unwrap_err();
+    let slow = format!("node {}: busy or out of reach for 250ms", c.id());
+    assert!(majority.to_string().contains(&slow), "{majority}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn replicas_that_are_replaced_one_at_a_time_fail_no_quorum() {
+    let Cluster { network, list, a, .. } = &Cluster::start().await;
+    let start_replica = async |name: String| {
+        let host = node(network, list, &name).await;
+        (host.serve("n", |(): ()| sleep(SLOW)).await.unwrap(), host)
+    };
+    let mut replicas = Vec::new();
+    for at in 0..3 {
+        replicas.push(start_replica(format!("old{at}:1")).await);
+    }
+    let client: Client<(), ()> = a.client("n").await.unwrap();
+    client.wait_for_servers(3).await.unwrap();
+
+    let calling = async {
+        loop {
+            client.call_all(()).out_of(3).majority().await.unwrap();
+        }
+    };
+    let replacing = async {
+        for (at, replica) in replicas.iter_mut().enumerate() {
+            replica.1.clone().shutdown().await.unwrap();
+            *replica = start_replica(format!("new{at}:1")).await;
+            client.wait_for_servers(3).await.unwrap();
+            sleep(3 * SLOW).await;
+        }
+    };
+    tokio::select! {
+        () = replacing => {}
+        () = calling => unreachable!("it calls for ever"),
+    }
+
+    // A successor that starts first is one server too many.
+    let _fourth = start_replica("fourth:1".into()).await;
+    client.wait_for_servers(4).await.unwrap();
+    let error = client.call_all(()).out_of(3).majority().await.unwrap_err();
+    assert!(error.to_string().contains("stop a server before its successor starts"), "{error}");
 }
