@@ -1,6 +1,7 @@
 //! Calls from end to end, in virtual time.
 
 mod answer_lanes;
+mod balancing;
 mod busy_handlers;
 mod large_answers;
 mod mixed_order;
