@@ -729,7 +729,7 @@ class _Request:
                     raise self.error(f"status {response.status}: {problem}", response.status)
 
                 # urllib has no public way to another timeout for the body.
-                response.fp.raw._sock.settimeout(min(timeout, _SILENCE))  # type: ignore[attr-defined]
+                response.fp.raw._sock.settimeout(min(timeout, _SILENCE))
                 yield response
         except (OSError, http.client.HTTPException) as cause:
             error = self.error(f"no whole response from {self._origin}: {cause}")
