@@ -16,14 +16,14 @@ use crate::{
 };
 
 /// The answer to a call, or an item or the end of a stream.
-pub(crate) enum Answer {
+pub(super) enum Answer {
     Remote(EncodedResponse),
     /// The answer of a server in this process, which is not encoded.
     Local(Status, Option<Box<dyn AnswerValue>>),
 }
 
 /// A type-erased answer. The client may expect a different type.
-pub(crate) trait AnswerValue: Encodable + Send {
+pub(super) trait AnswerValue: Encodable + Send {
     fn into_any(self: Box<Self>) -> Box<dyn Any + Send>;
     /// Returns whether the answer has the type `other`.
     fn is(&self, other: TypeId) -> bool;

@@ -1,6 +1,7 @@
 //! The receiver for answers, which is drained on the thread on which they arrive.
 
 use std::{
+    iter::once,
     sync::{
         Arc, Weak,
         atomic::{AtomicUsize, Ordering},
@@ -17,10 +18,11 @@ use super::{
     stream::ItemArrivals,
 };
 use crate::{
+    NodeId,
     headers::HeaderBlock,
-    inbox::{Batch, Body, Inbox, Next},
+    inbox::{AnnouncedType, Batch, Body, Inbox, Next},
     lane::Volume,
-    wire::{Flags, RecordCursor},
+    wire::Flags,
 };
 
 /// The receiver for answers. It is its own waker, which the inbox calls when answers have arrived.
@@ -107,37 +109,45 @@ fn deliver(calls: &Arc<Calls>, batch: Batch) {
     let Batch { from, body, announced_type, .. } = batch;
     // A type that is known to be compatible needs no further checks, and its messages are read like those without one.
     let announced_type = announced_type.filter(|announced_type| !announced_type.fits());
-    let mut items = ItemArrivals::new(calls, from, announced_type.as_ref());
-
-    let mut on_message =
-        |frame: &Bytes, message: &[u8]| match read_head(message, announced_type.as_deref()) {
-            Some((id, Status::Item { number })) => items.add(id, number, frame, message),
-            Some((id, status)) => {
-                let message = frame.slice_ref(message);
-                let announced_type = announced_type.clone();
-                calls.on_response(
-                    from,
-                    id,
-                    Answer::Remote(EncodedResponse { status, message, announced_type }),
-                );
-            }
-            // A response whose id or status is damaged belongs to no call.
-            None => {}
-        };
+    let announced_type = announced_type.as_ref();
 
     match body {
         Body::Records(records) => {
-            let frame = records.0.clone();
-            let mut records = RecordCursor::new(records);
-            while let Some((flags, len)) = records.peek() {
-                on_message(&frame, without_headers(flags, records.take(len)));
-            }
+            deliver_frame(calls, from, announced_type, &records.0, records.in_place());
         }
         Body::Single { flags, pieces, .. } => {
             let message = Bytes::from(pieces.concat());
-            on_message(&message, without_headers(flags, &message));
+            deliver_frame(calls, from, announced_type, &message, once((flags, &message[..])));
         }
         // Answers from this process do not go through the inbox.
         Body::Values(_) => {}
     }
+}
+
+/// Delivers responses of one type, which are parts of `frame`.
+fn deliver_frame<'a>(
+    calls: &'a Arc<Calls>,
+    from: NodeId,
+    announced_type: Option<&'a Arc<AnnouncedType>>,
+    frame: &'a Bytes,
+    messages: impl Iterator<Item = (Flags, &'a [u8])>,
+) {
+    let mut items = ItemArrivals::new(calls, from, announced_type, frame);
+    for (flags, message) in messages {
+        let message = without_headers(flags, message);
+        match read_head(message, announced_type.map(Arc::as_ref)) {
+            Some((id, Status::Item { number })) => items.add(id, number, message),
+            Some((id, status)) => {
+                // The end of a stream must not overtake its items.
+                items.flush();
+                let message = frame.slice_ref(message);
+                let response =
+                    EncodedResponse { status, message, announced_type: announced_type.cloned() };
+                calls.on_response(from, id, Answer::Remote(response));
+            }
+            // A response whose id or status is damaged belongs to no call.
+            None => {}
+        }
+    }
+    items.flush();
 }

@@ -88,7 +88,7 @@ pub(super) struct Response<T> {
 
 /// The kind of a [`Response`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Status {
+pub(super) enum Status {
     /// The answer is in the body.
     Answered,
     /// The handler panicked.
@@ -128,7 +128,7 @@ pub(crate) enum Status {
 
 /// A [`Response`] whose body is not decoded.
 #[derive(Debug)]
-pub(crate) struct EncodedResponse {
+pub(super) struct EncodedResponse {
     pub(super) status: Status,
     /// The whole response.
     pub(super) message: Bytes,

@@ -49,6 +49,8 @@ mod stream;
 mod turns;
 mod waiting;
 
+#[cfg(feature = "fuzzing")]
+pub use self::stream::fuzzing::stream_items;
 pub(crate) use self::{
     calls::{Calls, Transfer},
     envelope::{Request, service, size_limit_of},

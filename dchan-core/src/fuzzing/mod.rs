@@ -24,6 +24,7 @@ pub use self::{
     streams::{stream_seeds, streams},
     wire::wire,
 };
+pub use crate::call::stream_items;
 
 /// The longest error that a peer may cause, in characters: each is a log line.
 const LONGEST: usize = 1024;

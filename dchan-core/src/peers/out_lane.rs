@@ -369,6 +369,14 @@ impl OutLane {
         }
     }
 
+    /// Writes what waits for the lane's connection on this thread, without waiting for the senders to yield.
+    pub(crate) fn send_waiting(&self) {
+        let outbox = self.state.lock().attachment.outbox();
+        if let Some(outbox) = outbox {
+            outbox.send_waiting();
+        }
+    }
+
     /// Attaches the lane to a connection of its peer.
     pub(super) fn attach(self: &Arc<Self>, outbox: &Arc<Outbox>) {
         let mut state = self.lock_for_change();

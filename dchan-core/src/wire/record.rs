@@ -175,6 +175,16 @@ impl Records {
         first_record(&self.0)
     }
 
+    /// Returns the flags and the body of each record, without removing any.
+    pub(crate) fn in_place(&self) -> impl Iterator<Item = (Flags, &[u8])> {
+        let mut rest = &self.0[..];
+        std::iter::from_fn(move || {
+            let (flags, body) = first_record(rest)?;
+            rest = &rest[RECORD_HEADER + body.len()..];
+            Some((flags, body))
+        })
+    }
+
     /// Checks that there are `expected` records, and at least one, that no body is longer than [`CHUNK`], that they
     /// fill the frame exactly, and that their headers can be decoded. Returns the total size of their bodies.
     pub(crate) fn check(&self, expected: u32) -> Result<u64, WireError> {

@@ -54,6 +54,15 @@ async fn calls(node: &Node, order: &Order) -> Done {
     let client = node.client::<Order, Order>("echo").await?;
     println!("{:?}", client.call(order.clone()).await?);
     server.close().await;
+
+    let repeat = async |order: Order, orders: dchan::Items<Order>| {
+        orders.ready().await?;
+        orders.send(order).await
+    };
+    let _server = node.serve_stream("repeat", repeat).await?;
+    let client = node.stream_client::<Order, Order>("repeat").await?;
+    client.wait_for_servers(1).await?;
+    println!("{:?}", client.call(order.clone()).await?.recv().await?);
     Ok(())
 }
 

@@ -5,7 +5,7 @@ use std::{collections::VecDeque, sync::Arc};
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 
-use super::credit::cost_of;
+use super::credit::{Account, cost_of};
 use crate::{
     Namespace,
     call::{
@@ -25,25 +25,50 @@ const LENGTH_BYTES: usize = size_of::<u16>();
 
 /// The unread items of a stream, oldest first.
 #[derive(Default)]
-pub(crate) struct Buffer {
+pub(super) struct Buffer {
     chunks: VecDeque<Chunk>,
 }
 
 /// Consecutive items, which the reader takes at once. None is empty while it is in a [`Buffer`].
-pub(crate) enum Chunk {
+pub(super) enum Chunk {
     /// Small responses of one type, each behind its length. `at` is the position of the next.
     Packed { bytes: Vec<u8>, at: usize, announced_type: Option<Arc<AnnouncedType>> },
     /// A large item, or one from this process. `None` once it is read.
     Single { item: Option<Answer>, len: u64 },
 }
 
+/// A response with an item, in the frame in which it has arrived.
+pub(super) struct EncodedItem<'a> {
+    pub(super) number: u64,
+    pub(super) message: &'a [u8],
+}
+
 impl Buffer {
-    /// Adds the encoded response `message`, which is a part of `frame`.
-    #[inline]
-    pub(crate) fn push_encoded(
+    /// Counts items against `account` and adds them, up to the first that is not due. Returns whether all were. They are
+    /// parts of `frame`.
+    pub(super) fn admit(
         &mut self,
+        account: &mut Account,
+        items: &[EncodedItem<'_>],
         frame: &Bytes,
+        announced_type: Option<&Arc<AnnouncedType>>,
+    ) -> bool {
+        for (index, item) in items.iter().enumerate() {
+            if !account.admit(item.number, item.message.len() as u64) {
+                return false;
+            }
+            self.push_encoded(item.message, items.len() - index, frame, announced_type);
+        }
+        true
+    }
+
+    /// Adds a response. `expected` is the number of those that are being added, from this one on.
+    #[inline]
+    fn push_encoded(
+        &mut self,
         message: &[u8],
+        expected: usize,
+        frame: &Bytes,
         announced_type: Option<&Arc<AnnouncedType>>,
     ) {
         if message.len() >= MIN_SHARED_BYTES {
@@ -62,7 +87,10 @@ impl Buffer {
             return pack(bytes, message);
         }
 
-        let mut bytes = Vec::with_capacity(LENGTH_BYTES + message.len());
+        // The items of a stream tend to be alike in size.
+        let packed_len = LENGTH_BYTES + message.len();
+        let capacity = packed_len.saturating_mul(expected).min(MAX_PACKED_BYTES + packed_len);
+        let mut bytes = Vec::with_capacity(capacity);
         pack(&mut bytes, message);
         let announced_type = announced_type.cloned();
         self.chunks.push_back(Chunk::Packed { bytes, at: 0, announced_type });
@@ -77,7 +105,7 @@ impl Buffer {
         self.chunks.is_empty()
     }
 
-    pub(crate) fn pop(&mut self) -> Option<Chunk> {
+    pub(super) fn pop(&mut self) -> Option<Chunk> {
         let chunk = self.chunks.pop_front();
         if chunk.is_none() {
             // A stream that has caught up keeps no memory from a burst.
@@ -96,7 +124,7 @@ fn pack(bytes: &mut Vec<u8>, message: &[u8]) {
 
 /// Returns the packed response at the position `at`, and moves that position past it.
 #[inline]
-fn unpack<'a>(bytes: &'a [u8], at: &mut usize) -> &'a [u8] {
+pub(super) fn unpack<'a>(bytes: &'a [u8], at: &mut usize) -> &'a [u8] {
     let len = u16::from_le_bytes([bytes[*at], bytes[*at + 1]]);
     let start = *at + LENGTH_BYTES;
     *at = start + usize::from(len);
@@ -108,7 +136,7 @@ impl Chunk {
     pub(super) const EMPTY: Self = Self::Single { item: None, len: 0 };
 
     #[inline]
-    pub(crate) fn is_empty(&self) -> bool {
+    pub(super) fn is_empty(&self) -> bool {
         match self {
             Self::Packed { bytes, at, .. } => *at == bytes.len(),
             Self::Single { item, .. } => item.is_none(),

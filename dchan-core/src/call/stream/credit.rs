@@ -23,20 +23,20 @@ pub(super) fn cost_of(len: u64) -> u64 {
 
 /// Counts the items of a stream against its credit. The server and the caller each keep one.
 #[derive(Debug)]
-pub(crate) struct Account {
+pub(super) struct Account {
     count: u64,
     spent: u64,
     limit: u64,
 }
 
 impl Account {
-    pub(crate) fn new(limit: u64) -> Self {
+    pub(super) fn new(limit: u64) -> Self {
         Self { count: 0, spent: 0, limit }
     }
 
     /// The number of items so far, which is also the number of the next one.
     #[inline]
-    pub(crate) fn count(&self) -> u64 {
+    pub(super) fn count(&self) -> u64 {
         self.count
     }
 
@@ -46,13 +46,13 @@ impl Account {
 
     /// The unused credit. Any amount admits an item.
     #[inline]
-    pub(crate) fn room(&self) -> u64 {
+    pub(super) fn room(&self) -> u64 {
         self.limit.saturating_sub(self.spent)
     }
 
     /// Raises the limit. A lower one changes nothing.
     #[inline]
-    pub(crate) fn raise_limit(&mut self, limit: u64) {
+    pub(super) fn raise_limit(&mut self, limit: u64) {
         self.limit = self.limit.max(limit);
     }
 
@@ -65,7 +65,7 @@ impl Account {
 
     /// Counts an item that has arrived, if it is the next one and has credit. Returns whether it has counted it.
     #[inline]
-    pub(crate) fn admit(&mut self, number: u64, len: u64) -> bool {
+    pub(super) fn admit(&mut self, number: u64, len: u64) -> bool {
         let is_due = number == self.count && self.room() > 0;
         if is_due {
             self.add(len);

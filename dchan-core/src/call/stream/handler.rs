@@ -1,8 +1,8 @@
 //! Runs the handler of one stream, and tells the caller how it has ended (rule `stream-end`).
 
 use std::{
-    fmt::Display, marker::PhantomData, panic::AssertUnwindSafe, pin::pin, sync::Arc, thread,
-    time::Duration,
+    fmt::Display, future::poll_fn, marker::PhantomData, panic::AssertUnwindSafe, pin::pin,
+    sync::Arc, thread, time::Duration,
 };
 
 use futures::{
@@ -156,7 +156,12 @@ impl RunningStream {
         mut handler: RunningHandler,
         unsent_began: Option<Box<Outgoing>>,
     ) -> Option<thread::Result<Result<(), String>>> {
-        let ended = pin!(self.wait_until_ended(handling, unsent_began));
+        let mut ended = pin!(self.wait_until_ended(handling, unsent_began));
+        // This is polled each time that the handler has to wait.
+        let ended = poll_fn(|cx| {
+            self.outlet.on_handler_waits();
+            ended.as_mut().poll(cx)
+        });
         if let Some((output, _took)) = handling.poll_until(&mut handler, ended).await {
             if output.is_err() {
                 losing_senders(|| drop(handler));

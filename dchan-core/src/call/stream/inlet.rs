@@ -16,7 +16,7 @@ use futures::task::AtomicWaker;
 use parking_lot::Mutex;
 
 use super::{
-    buffer::{Buffer, Chunk},
+    buffer::{Buffer, Chunk, EncodedItem},
     credit::Account,
 };
 use crate::{
@@ -149,29 +149,29 @@ impl Inlet {
     /// request is still open.
     pub(super) fn on_local_item(&self, id: u64, number: u64, item: Answer, len: u64) -> bool {
         let from = self.calls.peers.shared.me.id;
-        let is_open = self.on_item(from, id, number, len, |buffer| buffer.push(item, len));
-        self.reader.wake();
-        is_open
+        self.on_items(from, id, |account, buffer| {
+            let is_due = account.admit(number, len);
+            if is_due {
+                buffer.push(item, len);
+            }
+            is_due
+        })
     }
 
-    /// Has `store` add an item to the buffer, or ends the stream if that item is not due. Does not wake the reader.
-    #[inline]
-    fn on_item(
+    /// Has `store` count items and add them to the buffer. Ends the stream if that returns `false`, because an item was not
+    /// due. Returns whether the request was open.
+    fn on_items(
         &self,
         from: NodeId,
         id: u64,
-        number: u64,
-        len: u64,
-        store: impl FnOnce(&mut Buffer),
+        store: impl FnOnce(&mut Account, &mut Buffer) -> bool,
     ) -> bool {
         let mut is_broken = false;
         let is_open = self.accept(from, id, |state| {
-            if !state.account.admit(number, len) {
-                is_broken = true;
-                return state.finish(End::Failed(CallError::StreamBroken));
-            }
-            store(&mut state.buffer);
-            if state.account.room() == 0 {
+            is_broken = !store(&mut state.account, &mut state.buffer);
+            if is_broken {
+                state.finish(End::Failed(CallError::StreamBroken));
+            } else if state.account.room() == 0 {
                 self.is_exhausted.store(true, Relaxed);
             }
         });
@@ -179,12 +179,12 @@ impl Inlet {
         if is_broken {
             self.requester.wake();
         }
+        self.reader.wake();
         is_open
     }
 
     /// Applies a response to the state if it belongs to the open request, and returns whether it does. The first one
     /// ends the wait for a handler, whatever it says.
-    #[inline]
     fn accept(&self, from: NodeId, id: u64, apply: impl FnOnce(&mut State)) -> bool {
         let mut state = self.state.lock();
         let is_first = state.responder.is_none();
@@ -316,14 +316,17 @@ impl Drop for OpenInlet<'_> {
     }
 }
 
-/// Passes the items of one batch of responses to their inlets. Consecutive items of a stream share the search for its
-/// inlet, and wake its reader once.
+/// Passes the items in one frame to their inlets. Consecutive items of a stream share the search for its inlet, the lock
+/// of that, and the waking of its reader.
 pub(in crate::call) struct ItemArrivals<'a> {
     calls: &'a Calls,
     from: NodeId,
     announced_type: Option<&'a Arc<AnnouncedType>>,
-    /// The request of the last item, and its inlet unless the caller has left.
-    last: Option<(u64, Option<Arc<Inlet>>)>,
+    frame: &'a Bytes,
+    /// The request that `items` belong to.
+    id: u64,
+    /// The items that are not passed on yet.
+    items: Vec<EncodedItem<'a>>,
 }
 
 impl<'a> ItemArrivals<'a> {
@@ -331,34 +334,32 @@ impl<'a> ItemArrivals<'a> {
         calls: &'a Calls,
         from: NodeId,
         announced_type: Option<&'a Arc<AnnouncedType>>,
+        frame: &'a Bytes,
     ) -> Self {
-        Self { calls, from, announced_type, last: None }
+        Self { calls, from, announced_type, frame, id: 0, items: Vec::new() }
     }
 
-    /// Handles the response `message`, which is a part of `frame`, and has the item `number` of the request `id`.
+    /// Adds the response `message`, which has the item `number` of the request `id`.
     #[inline]
-    pub(in crate::call) fn add(&mut self, id: u64, number: u64, frame: &Bytes, message: &[u8]) {
-        if self.last.as_ref().is_none_or(|(last, _)| *last != id) {
-            self.wake_reader();
-            self.last = Some((id, self.calls.streams.inlet(id)));
+    pub(in crate::call) fn add(&mut self, id: u64, number: u64, message: &'a [u8]) {
+        if id != self.id {
+            self.flush();
+            self.id = id;
+        }
+        self.items.push(EncodedItem { number, message });
+    }
+
+    /// Passes the items that were added to their inlet, or drops them if their caller has left.
+    pub(in crate::call) fn flush(&mut self) {
+        if self.items.is_empty() {
+            return;
         }
 
-        if let Some((_, Some(inlet))) = &self.last {
-            inlet.on_item(self.from, id, number, message.len() as u64, |buffer| {
-                buffer.push_encoded(frame, message, self.announced_type);
+        if let Some(inlet) = self.calls.streams.inlet(self.id) {
+            inlet.on_items(self.from, self.id, |account, buffer| {
+                buffer.admit(account, &self.items, self.frame, self.announced_type)
             });
         }
-    }
-
-    fn wake_reader(&self) {
-        if let Some((_, Some(inlet))) = &self.last {
-            inlet.reader.wake();
-        }
-    }
-}
-
-impl Drop for ItemArrivals<'_> {
-    fn drop(&mut self) {
-        self.wake_reader();
+        self.items.clear();
     }
 }

@@ -29,7 +29,10 @@ use crate::CallError;
 /// # Ok(()) }
 /// ```
 ///
-/// It is also a [`Stream`] of results, which ends after its first error. Dropping it cancels the handler.
+/// It is also a [`Stream`] of results, which ends after its first error. A `Stream` cannot tell when its caller stops
+/// waiting, so [`item_within`](crate::PendingStream::item_within) then counts from the first poll that finds no item.
+///
+/// Dropping it cancels the handler.
 #[must_use = "a stream that is dropped cancels its handler"]
 pub struct ItemStream<T> {
     reader: Box<Reader>,

@@ -9,6 +9,9 @@ use std::{
 use futures::FutureExt;
 use tokio::time::{Instant, Sleep, sleep};
 
+/// About 34 years. Longer durations would overflow an `Instant`.
+const MAX_WITHIN: Duration = Duration::from_secs(1 << 30);
+
 /// Measures the wait for the next item of a request.
 pub(super) struct ItemTimer {
     pub(super) within: Duration,
@@ -16,13 +19,21 @@ pub(super) struct ItemTimer {
     request: u64,
     /// How much of the time earlier waits for the same item have used.
     waited: Duration,
-    /// The start of the present wait, and its timer.
-    running: Option<(Instant, Pin<Box<Sleep>>)>,
+    /// The start of the present wait.
+    since: Option<Instant>,
+    /// It is reused, because postponing a timer is much cheaper than creating one.
+    timer: Option<Pin<Box<Sleep>>>,
 }
 
 impl ItemTimer {
     pub(super) fn new(within: Duration) -> Self {
-        Self { within, request: 0, waited: Duration::ZERO, running: None }
+        Self {
+            within: within.min(MAX_WITHIN),
+            request: 0,
+            waited: Duration::ZERO,
+            since: None,
+            timer: None,
+        }
     }
 
     /// Counts the time as a wait for an item of `request`. Must be called in a runtime.
@@ -32,16 +43,19 @@ impl ItemTimer {
             self.reset();
         }
 
-        let left = self.within.saturating_sub(self.waited);
-        let (_, timer) =
-            self.running.get_or_insert_with(|| (Instant::now(), Box::pin(sleep(left))));
+        let timer = self.timer.get_or_insert_with(|| Box::pin(sleep(self.within)));
+        if self.since.is_none() {
+            let now = Instant::now();
+            self.since = Some(now);
+            timer.as_mut().reset(now + self.within.saturating_sub(self.waited));
+        }
         timer.poll_unpin(cx)
     }
 
     /// Stops counting until the next poll, because the caller does something else.
     #[inline]
     pub(super) fn pause(&mut self) {
-        if let Some((since, _)) = self.running.take() {
+        if let Some(since) = self.since.take() {
             self.waited += since.elapsed();
         }
     }
@@ -49,6 +63,6 @@ impl ItemTimer {
     /// Gives the next item the whole time.
     pub(super) fn reset(&mut self) {
         self.waited = Duration::ZERO;
-        self.running = None;
+        self.since = None;
     }
 }

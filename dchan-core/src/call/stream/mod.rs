@@ -15,6 +15,8 @@
 mod buffer;
 mod client;
 mod credit;
+#[cfg(feature = "fuzzing")]
+pub(crate) mod fuzzing;
 mod handler;
 mod inlet;
 mod item_stream;
@@ -22,9 +24,12 @@ mod item_timer;
 mod items;
 mod orphans;
 mod outlet;
+mod pace;
 mod reader;
 mod requesting;
 mod table;
+#[cfg(test)]
+mod tests;
 
 pub(crate) use self::handler::StreamHandler;
 pub use self::{

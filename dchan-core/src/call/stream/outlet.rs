@@ -20,7 +20,7 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::{ItemError, credit::Account, inlet::Inlet};
+use super::{ItemError, credit::Account, inlet::Inlet, pace::Pace};
 use crate::{
     base::Erased,
     call::{
@@ -64,6 +64,7 @@ pub(in crate::call) struct Outlet {
 
 struct State {
     account: Account,
+    pace: Pace,
     /// Since when items have been waiting for credit, and the limit at that time.
     starved: Option<(Instant, u64)>,
 }
@@ -120,7 +121,11 @@ impl Outlet {
             caller,
             path,
             unread_within,
-            state: Mutex::new(State { account: Account::new(credit), starved: None }),
+            state: Mutex::new(State {
+                account: Account::new(credit),
+                pace: Pace::new(),
+                starved: None,
+            }),
             limit: AtomicU64::new(credit),
             credited: Notify::new(),
             end: OnceLock::new(),
@@ -217,6 +222,12 @@ impl Outlet {
         match sent {
             Ok(len) => {
                 state.account.add(len);
+                if let Path::Remote(router) = &self.path
+                    && state.pace.on_item()
+                {
+                    drop(state);
+                    router.send_waiting();
+                }
                 Ok(())
             }
             Err(Unassigned::Full) => Err(Refusal::LaneFull),
@@ -257,6 +268,14 @@ impl Outlet {
             EncodeFault::Encode(why) => ItemError::Unencodable { reason: why.to_string() },
         };
         self.refuse(End { error, status: Some(status) })
+    }
+
+    /// Records that the handler has had to wait.
+    pub(super) fn on_handler_waits(&self) {
+        // The handler's own task must not block behind another one that is encoding an item.
+        if let Some(mut state) = self.state.try_lock() {
+            state.pace.on_waited();
+        }
     }
 
     // ---- credit ----

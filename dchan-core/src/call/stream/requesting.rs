@@ -29,8 +29,6 @@ use crate::{
 
 /// The most characters of a handler's error that reach its caller.
 pub(super) const MAX_REASON_CHARS: usize = 4096;
-/// The shortest time between two checks of whether a server is silent.
-const MIN_SILENCE_CHECK: Duration = Duration::from_millis(1);
 
 impl<Req, T> Service<Req, T>
 where
@@ -149,13 +147,12 @@ where
             return pending().await;
         };
 
-        loop {
-            sleep(within.max(MIN_SILENCE_CHECK)).await;
-            let server = receipt.target();
-            if server.is_some_and(|server| !self.calls.peers.silence_of(server.node).is_zero()) {
-                return CallError::ItemTimedOut { within };
-            }
+        let peers = &self.calls.peers;
+        sleep(within).await;
+        while receipt.target().is_none_or(|server| peers.silence_of(server.node).is_zero()) {
+            sleep(peers.shared.config.times.heartbeat).await;
         }
+        CallError::ItemTimedOut { within }
     }
 
     /// Waits for the end of a stream whose handler has begun. Without the server's last response, the request stays

@@ -24,6 +24,12 @@ impl Streams {
         (self.inlets.lock().len(), self.outlets.lock().len())
     }
 
+    /// The number of the latest request that has an inlet.
+    #[cfg(test)]
+    pub(super) fn last_request(&self) -> u64 {
+        *self.inlets.lock().keys().next_back().unwrap()
+    }
+
     pub(super) fn add_inlet(&self, id: u64, inlet: Arc<Inlet>) {
         self.inlets.lock().insert(id, inlet);
     }

@@ -10,6 +10,9 @@ mod quorums;
 mod retries;
 mod slow_callers;
 mod slow_handlers;
+mod stream_credit;
+mod stream_faults;
+mod streams;
 
 use std::{
     sync::atomic::{AtomicUsize, Ordering},

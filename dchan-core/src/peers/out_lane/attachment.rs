@@ -84,6 +84,11 @@ impl Attachment {
         self.counted_bytes
     }
 
+    /// The outbox of the lane's connection, if there is one.
+    pub(super) fn outbox(&self) -> Option<Arc<Outbox>> {
+        self.outbox.upgrade()
+    }
+
     /// Marks the lane as queued, with `unsent` bytes. Returns the outbox that the caller must add it to. Without a
     /// connection, returns `None` and changes nothing.
     pub(super) fn queue(&mut self, unsent: u64) -> Option<Arc<Outbox>> {

@@ -124,6 +124,15 @@ impl Router {
         Ok(len)
     }
 
+    /// Writes the accepted messages to their connections at once, for a sender that will not yield soon.
+    pub(crate) fn send_waiting(&self) {
+        for route in self.routes.load().iter() {
+            if let Route::Remote(lane) = route {
+                lane.send_waiting();
+            }
+        }
+    }
+
     /// Calls `visit` with each lane, the preferred one first, until it returns something. A lane that was added a
     /// moment ago may be missing, but senders in line find it.
     #[inline]
