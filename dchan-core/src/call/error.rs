@@ -247,7 +247,8 @@ pub struct QuorumError<Resp> {
     pub errors: Vec<(NodeId, CallError)>,
     /// The servers that had neither answered nor failed when the quorum became impossible.
     pub unanswered: Vec<NodeId>,
-    pub(super) invalid: Option<InvalidQuorum>,
+    /// Boxed, because the error would otherwise enlarge each result of a quorum.
+    pub(super) invalid: Option<Box<InvalidQuorum>>,
 }
 
 // Implemented by hand so that the error works with `?` even if `Resp` does not implement `Debug`.

@@ -334,7 +334,7 @@ impl<Resp: Send + 'static> Gathering<Resp> {
             uncounted: uncounted.len(),
             errors,
             unanswered,
-            invalid,
+            invalid: invalid.map(Box::new),
         };
         error.answers.extend(uncounted);
         Err(error)
