@@ -13,6 +13,7 @@ use super::{
     Calls,
     answer::{Answer, AnswerValue},
     answer_lanes::{AnswerLane, LaneLease},
+    calls::Wait,
     envelope::{Response, Status, size_limit_of},
     error::reason_of,
 };
@@ -39,8 +40,8 @@ pub(super) struct Caller {
     pub(super) process: Boot,
     /// The number of the call in that process.
     pub(super) id: u64,
-    /// When the caller stops waiting. `None` if the handler runs to completion.
-    pub(super) deadline: Option<Instant>,
+    /// How long its answer may wait for room.
+    pub(super) wait: Wait,
 }
 
 /// Is told the size of an answer in bytes when that begins to wait.
@@ -186,11 +187,10 @@ impl Answerer {
         router: &Arc<Router>,
         mut message: Box<Outgoing>,
     ) {
-        let Caller { node, process, id, deadline } = caller;
+        let Caller { node, process, id, wait } = caller;
         if message.fault.is_none() {
             // An error without a fault means that the caller no longer waits, or that this node is stopping.
-            let _gone =
-                self.calls.tell_in_line(router, &mut message, node, process, deadline).await;
+            let _gone = self.calls.tell_in_line(router, &mut message, node, process, wait).await;
         }
         let Some(fault) = message.fault.take() else {
             return;
@@ -199,7 +199,7 @@ impl Answerer {
 
         let status = self.on_fault(node, &fault);
         let response = Response::<()> { id, status, body: None };
-        let _gone = self.calls.tell(node, process, self.lane, response, deadline).await;
+        let _gone = self.calls.tell(node, process, self.lane, response, wait).await;
     }
 
     /// Logs why an answer or an item cannot be sent, and returns the status that tells its caller.

@@ -17,7 +17,7 @@ use std::{
 
 use parking_lot::Mutex;
 use serde::Serialize;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, timeout_at};
 
 use super::{
     answer::Answer,
@@ -88,6 +88,18 @@ pub(crate) enum Transfer {
     Unconfirmed,
     /// The kept sender has already been released.
     Over,
+}
+
+/// How long a response waits for room in its lane. It is given up in any case when the lane is.
+#[derive(Clone, Copy)]
+pub(super) enum Wait {
+    /// Until this deadline, or until the process is [lost](Peers::has_lost).
+    Until(Instant),
+    /// Until the process is [presumed gone](Peers::may_live).
+    WhileItMayLive,
+    /// Until the process is lost. One that is only presumed gone may come back and resume its lanes, and nothing would
+    /// show it that the response is missing. A stream has no deadline that would then end its wait.
+    UntilLost,
 }
 
 impl Calls {
@@ -256,7 +268,7 @@ impl Calls {
         // node.
         let calls = self.clone();
         self.peers.shared.spawn_until_stopped(async move {
-            calls.notify(server, process, id, Status::Cancelled).await;
+            calls.notify(server, process, id, Status::Cancelled, Wait::UntilLost).await;
         });
     }
 
@@ -281,10 +293,17 @@ impl Calls {
         router.assign(&mut Outgoing::new(response, Flags::default(), None)) != Err(Unassigned::Full)
     }
 
-    /// Sends a notification to another process, as soon as the common lane has room, unless that process is gone.
-    pub(super) async fn notify(&self, node: NodeId, process: Boot, id: u64, status: Status) {
+    /// Sends a notification to another process, as soon as the common lane has room, unless `wait` ends before.
+    pub(super) async fn notify(
+        &self,
+        node: NodeId,
+        process: Boot,
+        id: u64,
+        status: Status,
+        wait: Wait,
+    ) {
         let response = Response::<()> { id, status, body: None };
-        let _gone = self.tell(node, process, AnswerLane::COMMON, response, None).await;
+        let _gone = self.tell(node, process, AnswerLane::COMMON, response, wait).await;
     }
 
     // ---- senders in messages ----
@@ -349,7 +368,8 @@ impl Calls {
         if process == self.peers.shared.me.boot {
             self.on_sender_arrived(id);
         } else {
-            self.notify(node, process, id, Status::SenderArrived).await;
+            self.notify(node, process, id, Status::SenderArrived, Wait::WhileItMayLive)
+                .await;
         }
     }
 
@@ -365,7 +385,9 @@ impl Calls {
 
         let response =
             Response::<()> { id: receiver.counter, status: Status::SenderLost, body: None };
-        let told = self.tell(node, process, AnswerLane::COMMON, response, None).await;
+        let told = self
+            .tell(node, process, AnswerLane::COMMON, response, Wait::WhileItMayLive)
+            .await;
         if told.is_err() {
             return;
         }
@@ -391,16 +413,16 @@ impl Calls {
 
     // ---- responses to other processes ----
 
-    /// Sends a response to the answer receiver of a process. If that receiver has no capacity, waits until `deadline`,
-    /// if there is one, or until the process is considered gone. Returns [`Unassigned::Faulty`] if the response cannot
-    /// be encoded, and [`Unassigned::Closed`] if the wait was abandoned.
+    /// Sends a response to the answer receiver of a process. If that receiver has no capacity, waits as long as
+    /// `wait` says. Returns [`Unassigned::Faulty`] if the response cannot be encoded, and [`Unassigned::Closed`] if the
+    /// wait was abandoned.
     pub(super) async fn tell<T: Serialize + Send + 'static>(
         &self,
         node: NodeId,
         process: Boot,
         lane: AnswerLane,
         response: Response<T>,
-        deadline: Option<Instant>,
+        wait: Wait,
     ) -> Result<(), Unassigned> {
         let router = self.router_to(node, process, lane).ok_or(Unassigned::Closed)?;
         let mut message = Outgoing::new(response, Flags::default(), None);
@@ -408,7 +430,7 @@ impl Calls {
         match router.assign(&mut message) {
             // Boxed, because few answers have to wait, and this future would enlarge that of every call being handled.
             Err(Unassigned::Full) => {
-                Box::pin(self.tell_in_line(&router, &mut message, node, process, deadline)).await
+                Box::pin(self.tell_in_line(&router, &mut message, node, process, wait)).await
             }
             assigned => assigned,
         }
@@ -422,26 +444,24 @@ impl Calls {
         message: &mut Outgoing,
         node: NodeId,
         process: Boot,
-        deadline: Option<Instant>,
+        wait: Wait,
     ) -> Result<(), Unassigned> {
         tokio::select! {
             biased;
             assigned = router.assign_in_line(message) => assigned,
             () = router.wait_until_no_lane_is_left() => Err(Unassigned::Closed),
-            () = self.wait_until_gone(node, process, deadline) => Err(Unassigned::Closed),
+            () = self.wait_until_gone(node, process, wait) => Err(Unassigned::Closed),
         }
     }
 
-    /// Waits until a process no longer waits for a response: at `deadline`, or when the process is
-    /// [lost](Peers::has_lost). Without a deadline, it is enough that the process is [presumed gone](Peers::may_live).
-    async fn wait_until_gone(&self, node: NodeId, process: Boot, deadline: Option<Instant>) {
-        let Some(deadline) = deadline else {
-            return self.peers.wait_until_presumed_gone(node, process).await;
-        };
-        tokio::select! {
-            biased;
-            () = sleep_until(deadline) => {}
-            () = self.peers.wait_until_lost(node, process) => {}
+    /// Waits until a response to a process is to be given up.
+    async fn wait_until_gone(&self, node: NodeId, process: Boot, wait: Wait) {
+        match wait {
+            Wait::WhileItMayLive => self.peers.wait_until_presumed_gone(node, process).await,
+            Wait::UntilLost => self.peers.wait_until_lost(node, process).await,
+            Wait::Until(deadline) => {
+                let _late = timeout_at(deadline, self.peers.wait_until_lost(node, process)).await;
+            }
         }
     }
 

@@ -10,6 +10,7 @@ use tokio_util::sync::CancellationToken;
 use super::{
     CallContext, Calls, Request,
     answerer::{Answerer, Caller},
+    calls::Wait,
     envelope::Status,
     err_probe::is_err,
     handling::{Handling, SpawnPolicy},
@@ -243,7 +244,12 @@ impl<F> Dispatcher<F> {
         let deadline = deadline.filter(|_| !F::SERVES_STREAMS);
         let answerer = self.answerer.clone();
         let process = caller;
-        let caller = Caller { node: from, process, id, deadline };
+        let wait = match deadline {
+            Some(deadline) => Wait::Until(deadline),
+            None if to_completion => Wait::WhileItMayLive,
+            None => Wait::UntilLost,
+        };
+        let caller = Caller { node: from, process, id, wait };
 
         if credit.is_some() != F::SERVES_STREAMS {
             self.times.add_failed();

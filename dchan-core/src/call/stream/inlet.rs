@@ -21,7 +21,7 @@ use super::{
 };
 use crate::{
     CallError, NodeId,
-    call::{Calls, answer::Answer, envelope::Status},
+    call::{Calls, answer::Answer, calls::Wait, envelope::Status},
     inbox::AnnouncedType,
     lane::Target,
 };
@@ -288,7 +288,9 @@ impl Inlet {
         let Target { node, receiver } = server;
         let mut sent = 0;
         while let Some(limit) = self.next_limit_above(sent) {
-            self.calls.notify(node, receiver.boot, id, Status::Credit { limit }).await;
+            self.calls
+                .notify(node, receiver.boot, id, Status::Credit { limit }, Wait::UntilLost)
+                .await;
             sent = limit;
         }
     }

@@ -9,7 +9,7 @@ use tokio::sync::mpsc;
 
 use crate::{
     Boot, NodeId,
-    call::{Calls, envelope::Status},
+    call::{Calls, calls::Wait, envelope::Status},
 };
 
 /// The most cancellations that wait to be sent. It is the most slots that a server can have.
@@ -43,7 +43,7 @@ async fn cancel_all(calls: Arc<Calls>, mut orphans: mpsc::Receiver<Orphan>) {
     while let Some(Orphan { node, server, id }) = orphans.recv().await {
         // The peer has named the process, and must not make this node open lanes to invented ones.
         if calls.peers.may_live(node, server) {
-            calls.notify(node, server, id, Status::Cancelled).await;
+            calls.notify(node, server, id, Status::Cancelled, Wait::UntilLost).await;
         }
     }
 }

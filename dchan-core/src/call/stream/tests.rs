@@ -8,6 +8,7 @@ use crate::{
     CallError, ItemError, ItemStream, Items, Node, Server, StreamClient,
     call::{
         answer_lanes::AnswerLane,
+        calls::Wait,
         envelope::{Response, Status},
     },
     node::tests::two,
@@ -39,7 +40,10 @@ impl Forged {
         let me = &self.caller.inner().shared.me;
         let response = Response { id: self.id, status, body };
         let calls = &self.host.inner().calls;
-        calls.tell(me.id, me.boot, AnswerLane::COMMON, response, None).await.unwrap();
+        calls
+            .tell(me.id, me.boot, AnswerLane::COMMON, response, Wait::UntilLost)
+            .await
+            .unwrap();
     }
 
     async fn send(&self, numbers: impl IntoIterator<Item = u32>) {

@@ -13,13 +13,15 @@ use async_trait::async_trait;
 use tokio::time::{sleep, timeout};
 
 use crate::node::{
+    tests::calls::all_is_over,
     tests::jobs::{next, soon},
     tests::{cluster::kill, node, node_with},
     *,
 };
 use crate::{
-    Change, Client, Faults, Founder, Job, Listener, MemoryNetwork, Receiver, RecvError, Sender,
-    StaticMembership, TransportError, Version, Worker, id::ConnectionNumber,
+    CallError, Change, Client, Faults, Founder, ItemError, Items, Job, Listener, MemoryNetwork,
+    Receiver, RecvError, Sender, StaticMembership, TransportError, Version, Worker,
+    id::ConnectionNumber,
 };
 
 /// A transport that cannot dial one address, as a firewall blocks it.
@@ -481,6 +483,38 @@ async fn a_call_goes_on_though_its_caller_cannot_be_dialled() {
     sleep(Duration::from_secs(1)).await;
     nodes.cut().await;
     assert_eq!(soon("the answer", call).await.unwrap(), Ok(2));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stream_ends_though_its_caller_is_presumed_gone_at_that_time() {
+    let nodes = OneWay::start().await;
+    let handler = async |(), items: Items<u64>| {
+        items.send(7).await?;
+        sleep(Duration::from_millis(1500)).await;
+        Ok::<_, ItemError>(())
+    };
+    let _server = nodes.b.serve_stream("n", handler).await.unwrap();
+    let client = nodes.a.stream_client::<(), u64>("n").await.unwrap();
+    let mut stream = client.call(()).await.unwrap();
+    assert_eq!(stream.recv().await, Ok(Some(7)));
+
+    sleep(Duration::from_secs(1)).await;
+    nodes.cut().await;
+    assert_eq!(soon("the end", stream.recv()).await, Ok(None));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stream_is_cancelled_though_its_server_is_presumed_gone_at_that_time() {
+    let nodes = OneWay::start().await;
+    let handler = |(), _: Items<u64>| std::future::pending::<Result<(), ItemError>>();
+    let _server = nodes.a.serve_stream("n", handler).await.unwrap();
+    let client = nodes.b.stream_client::<(), u64>("n").await.unwrap();
+    let mut stream = client.call(()).await.unwrap();
+
+    sleep(Duration::from_secs(1)).await;
+    let (received, ()) = tokio::join!(stream.recv(), nodes.cut());
+    assert_eq!(received, Err(CallError::ServerLost));
+    all_is_over(&[&nodes.a, &nodes.b]).await;
 }
 
 #[tokio::test(start_paused = true)]
