@@ -13,7 +13,7 @@ use super::signal::terminated;
 pub(crate) const SLOTS: usize = 2;
 const TIME_PER_TOKEN: Duration = Duration::from_millis(100);
 
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Prompt {
     pub(crate) text: String,
 }
