@@ -42,7 +42,7 @@ tests_over!(
     a_loss_is_reported_once_while_connections_break,
     batches_and_streams_report_a_loss_after_the_items,
     other_drops_are_clean,
-    the_capacity_makes_a_sender_wait,
+    the_capacity_makes_a_sender_wait
 );
 
 /// What a call of `recv` has returned, other than `None`.

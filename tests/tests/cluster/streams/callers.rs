@@ -33,7 +33,7 @@ tests_over!(
     Memory,
     TcpTransport,
     a_stream_that_is_never_read_fails_after_a_minute,
-    unread_streams_delay_no_other,
+    unread_streams_delay_no_other
 );
 
 const DEFAULT_BUFFER: usize = 256 * 1024;

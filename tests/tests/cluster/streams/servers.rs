@@ -34,7 +34,7 @@ tests_over!(
     a_stream_has_eight_seconds_at_a_shutdown,
     a_silent_server_is_left_after_the_time_for_an_item,
     an_outage_of_any_length_leaves_no_stream_hanging,
-    streams_are_whole_while_connections_break_at_random,
+    streams_are_whole_while_connections_break_at_random
 );
 
 /// The length of the streams that are stopped at each point.
