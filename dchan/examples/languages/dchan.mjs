@@ -16,6 +16,7 @@ import https from "node:https";
 import { Socket } from "node:net";
 import { setImmediate as nextTurn, setTimeout as sleep } from "node:timers/promises";
 import { inspect, types } from "node:util";
+import { isMainThread } from "node:worker_threads";
 
 // The timeout of one attempt to push, and the pauses between the attempts, in seconds. They take at most four minutes.
 const TIMEOUT = 30;
@@ -264,6 +265,9 @@ async function takeStdout() {
 
 // Returns a descriptor for the same pipe that no child inherits. Node has no `dup`, but /dev/fd does the same.
 function reopenPipe(descriptor, flags) {
+  // A thread that runs the same program has an empty stdin, but shares the descriptors.
+  if (!isMainThread) return undefined;
+
   const status = fstatSync(descriptor);
   if (!status.isFIFO() && !status.isSocket()) return undefined;
 

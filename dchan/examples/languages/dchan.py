@@ -68,6 +68,8 @@ _REMEMBER = "5m"
 _GRACE = 3
 # After so many seconds of silence within a response, its node is lost. A stream without items has a comment every 15 s.
 _SILENCE = 45
+# Escapes and spaces would count against the limits of size.
+_JSON = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":"))
 
 
 @dataclass(frozen=True)
@@ -516,7 +518,7 @@ class _Attempt:
         # Only the process that has got the task speaks for it.
         if self._pipes.is_forked:
             sys.exit()
-        return _to_json({"id": self.job.id, **fields}).encode()
+        return _JSON.encode({"id": self.job.id, **fields}).encode()
 
 
 async def _resolve(result: object) -> object:
@@ -711,7 +713,7 @@ class _Request:
         self._origin = address[1]
         self._url = f"{self._origin}{_quote(address[2] or '', safe='/%')}{path}?{_query(options)}"
         # A lone surrogate becomes an escape of JSON, for which the node has an error.
-        self._body = _to_json(value).encode(errors="backslashreplace")
+        self._body = _JSON.encode(value).encode(errors="backslashreplace")
         self.headers = {"Content-Type": "application/json"}
 
     def reply(self, timeout: float) -> Any:
@@ -849,8 +851,3 @@ def _seconds(duration: str | float) -> float:
     units = {"ms": 0.001, "s": 1, "": 1, "m": 60}
     simple = re.fullmatch(r"(\d+(?:\.\d+)?)(ms|s|m|)", str(duration))
     return min(float(simple[1]) * units[simple[2]], 3600) if simple else 3600
-
-
-def _to_json(value: object) -> str:
-    # Escapes and spaces would count against the limits of size.
-    return json.dumps(value, ensure_ascii=False, allow_nan=False, separators=(",", ":"))

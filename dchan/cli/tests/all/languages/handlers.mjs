@@ -1,6 +1,7 @@
 // A worker whose jobs say what its handler does. `handlers.py` does the same.
 import { execFileSync } from "node:child_process";
 import { once } from "node:events";
+import { Worker } from "node:worker_threads";
 
 import { Refuse, Snooze, push, work } from "./dchan.mjs";
 
@@ -36,6 +37,8 @@ await work(async (job) => {
     case "impersonate":
       execFileSync("echo", [JSON.stringify({ id: job.id, outcome: "done" })], { stdio: "inherit" });
       throw new Refuse("by the parent");
+    case "thread":
+      return await once(new Worker(import.meta.filename), "exit");
     case "half":
       throw new Refuse("half \ud83d");
     case "push":

@@ -127,6 +127,14 @@ fn a_forked_child_that_comes_back_from_the_handler_exits_without_an_answer() {
 }
 
 #[test]
+fn a_thread_that_runs_the_same_program_leaves_the_pipes_alone() {
+    if let Some(mut program) = Program::start(NODE, "handlers", "") {
+        program.answers("thread", [0]);
+        program.finish();
+    }
+}
+
+#[test]
 fn a_text_with_millions_of_escapes_arrives_beside_a_long_integer() {
     for mut program in Program::each("handlers", "") {
         let text = "\n".repeat(4_000_000);
