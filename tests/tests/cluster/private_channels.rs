@@ -10,9 +10,7 @@ use std::{
 
 use dchan_conformance::{
     cluster::{Cluster, soon, stop},
-    cluster_tests,
-    tcp::TcpTransport,
-    tests_over,
+    cluster_tests, tests_over,
 };
 use dchan_core::{
     Client, Faults, Items, Job, Node, Receiver, RecvError, Sender, StreamClient, TrySendError,
@@ -26,7 +24,7 @@ tests_over!(
     virtual_time,
     (start_paused = true),
     Memory,
-    TcpTransport,
+    dchan_conformance::tcp::TcpTransport,
     a_shutdown_loses_the_sender_of_a_handler_that_it_cancels,
     a_shutdown_loses_the_sender_of_a_job_that_it_cancels,
     a_handler_that_ends_during_the_shutdown_loses_nothing,

@@ -7,9 +7,7 @@ use std::{
 
 use dchan_conformance::{
     cluster::{Cluster, stop, until},
-    cluster_tests,
-    tcp::TcpTransport,
-    tests_over,
+    cluster_tests, tests_over,
 };
 use dchan_core::{CallError, ItemError};
 use futures::future::join_all;
@@ -31,7 +29,7 @@ tests_over!(
     virtual_time,
     (start_paused = true),
     Memory,
-    TcpTransport,
+    dchan_conformance::tcp::TcpTransport,
     a_stream_that_is_never_read_fails_after_a_minute,
     unread_streams_delay_no_other
 );

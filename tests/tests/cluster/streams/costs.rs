@@ -17,7 +17,7 @@ tests_over!(
     virtual_time,
     (start_paused = true),
     Memory,
-    TcpTransport,
+    dchan_conformance::tcp::TcpTransport,
     a_stream_takes_one_round_trip
 );
 

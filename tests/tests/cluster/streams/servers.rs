@@ -5,9 +5,7 @@ use std::sync::{Arc, atomic::Ordering::SeqCst};
 
 use dchan_conformance::{
     cluster::{Cluster, PATIENCE, soon, stop, until},
-    cluster_tests,
-    tcp::TcpTransport,
-    tests_over,
+    cluster_tests, tests_over,
 };
 use dchan_core::{CallError, Faults, Node, Server};
 use tokio::time::{Instant, sleep};
@@ -30,7 +28,7 @@ tests_over!(
     virtual_time,
     (start_paused = true),
     Memory,
-    TcpTransport,
+    dchan_conformance::tcp::TcpTransport,
     a_stream_has_eight_seconds_at_a_shutdown,
     a_silent_server_is_left_after_the_time_for_an_item,
     an_outage_of_any_length_leaves_no_stream_hanging,
@@ -120,6 +118,10 @@ impl Scene {
             } else {
                 let is_gone = matches!(end, Err(CallError::ServerLost | CallError::ServerStopped));
                 assert!(is_gone, "{script:?} ends with {end:?} after {count} items");
+                assert!(
+                    script.event.is_none_or(|(point, _)| count == point),
+                    "{script:?}: {count}"
+                );
             }
         }
         assert_eq!(spare.begun.load(SeqCst), 1);
@@ -161,7 +163,7 @@ async fn a_server_finishes_its_streams_before_it_stops(cluster: Arc<Cluster>) {
 }
 
 async fn a_server_stops_before_its_streams_have_ended(cluster: Arc<Cluster>) {
-    let mut scene = Scene::new(&cluster).await;
+    let mut scene = Scene::between(cluster.node().await, cluster.node().await).await;
     let (_spare, spare) = scene.add_spare(&cluster).await;
 
     // A busy machine may need longer to leave the cluster, which does not matter to the streams.
