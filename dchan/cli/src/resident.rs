@@ -1,7 +1,8 @@
 //! `--keep-running`: one *resident* command handles many jobs or calls, and exchanges a line of JSON for each.
 //!
-//! A *task* is a job or a call, which may be a stream. [`Resident`] submits tasks to the [`Supervisor`], which owns the command's process and
-//! starts it again if it ends. A task is *settled* when its submitter has been sent an [`Outcome`].
+//! A *task* is a job or a call, which may be a stream. [`Resident`] submits tasks to the [`Supervisor`], which owns the
+//! command's process and starts it again if it ends. A task is *settled* when its submitter has been sent an
+//! [`Outcome`].
 //!
 //! The worker or server is open only while the command is *up*, which the module [`probation`] decides.
 

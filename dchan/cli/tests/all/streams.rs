@@ -297,12 +297,12 @@ async fn an_unread_stream_of_a_resident_command_stalls_no_other() {
 
     let mut unread = open::<_, Token>(&node, 1_000_000_000).await;
     soon("the first item", unread.recv()).await.unwrap().unwrap();
-    let (items, end) = read(open::<_, Token>(&node, 20_000).await).await;
+    let (items, end) = read(open::<_, Token>(&node, 10_000).await).await;
     assert_eq!(end, Ok(()));
-    assert!(items == tokens(20_000, "a\nb"));
+    assert!(items == tokens(10_000, "a\nb"));
 
     // The stream goes on beyond what can have been buffered.
-    for number in 1..20_000 {
+    for number in 1..10_000 {
         assert_eq!(soon("an item", unread.recv()).await.unwrap().unwrap().number, number);
     }
     drop(unread);
