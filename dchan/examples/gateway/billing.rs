@@ -89,6 +89,7 @@ impl Database {
     pub(crate) fn insert(&self, bill: &Bill) -> io::Result<()> {
         let mut draft = NamedTempFile::new_in(&self.dir)?;
         writeln!(draft, "{}", serde_json::to_string(bill)?)?;
+        draft.as_file().sync_all()?;
 
         match draft.persist_noclobber(self.dir.join(&bill.request)) {
             Err(failed) if failed.error.kind() != io::ErrorKind::AlreadyExists => Err(failed.error),

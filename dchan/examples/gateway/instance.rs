@@ -54,6 +54,7 @@ async fn serve(listener: TcpListener, relay: Relay) -> anyhow::Result<()> {
         .route("/models/{model}/answers", post(answer))
         .layer(DefaultBodyLimit::max(MAX_PROMPT_SIZE))
         .with_state(relay.clone());
+    let terminated = terminated()?;
     println!("listening on http://{}", listener.local_addr()?);
 
     // Otherwise, TCP holds a token back until the client has acknowledged the one before.
@@ -67,7 +68,7 @@ async fn serve(listener: TcpListener, relay: Relay) -> anyhow::Result<()> {
     let server = server.with_graceful_shutdown(closing.clone().cancelled_owned());
     let server = tokio::spawn(server.into_future());
 
-    terminated().await?;
+    terminated.await;
     closing.cancel();
     relay.drain().await;
     match timeout(CLOSE_TIMEOUT, server).await {

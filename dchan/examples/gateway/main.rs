@@ -19,12 +19,13 @@
 //! The arguments of an instance are a directory that stands for the database of bills, its own data directory, its
 //! addresses for HTTP and for dchan, and the founders. Those of a worker are its model and the founders.
 //!
-//! An answer is whole only if its last event is `end`. Each request gets one bill, however it ends:
+//! An answer is whole only if its last event is `end`. Each request that a worker sees gets one bill, however it ends:
 //!
 //! | If | the client gets | and the bill says |
 //! |---|---|---|
 //! | the worker finishes | the tokens, and the event `end` | `Whole` |
 //! | no worker is free for 10 s | the status 503 | `Cut`, without tokens |
+//! | the founders do not confirm its bill | the status 503 | `Lost`, if the bill was stored after all |
 //! | a worker is lost or stalls before its first token | the answer of another worker | `Whole` |
 //! | it fails, is lost or stalls later | the tokens so far, and the event `error` | `Cut` |
 //! | a worker or an instance is stopped | the whole answer if that takes less than 8 s, and else `error` | `Whole` or `Cut` |

@@ -1,16 +1,27 @@
 //! The signal to stop.
 
-/// Waits for Ctrl-C, or for the SIGTERM of a deploy.
-pub(crate) async fn terminated() -> std::io::Result<()> {
-    #[cfg(unix)]
-    {
-        use tokio::signal::unix::{SignalKind, signal};
-        let mut sigterm = signal(SignalKind::terminate())?;
+use std::io;
+
+/// Catches Ctrl-C and the SIGTERM of a deploy from now on. The future waits for one of them.
+#[cfg(unix)]
+pub(crate) fn terminated() -> io::Result<impl Future<Output = ()>> {
+    use tokio::signal::unix::{SignalKind, signal};
+
+    let mut sigint = signal(SignalKind::interrupt())?;
+    let mut sigterm = signal(SignalKind::terminate())?;
+    Ok(async move {
         tokio::select! {
-            _ = sigterm.recv() => Ok(()),
-            interrupted = tokio::signal::ctrl_c() => interrupted,
+            _ = sigint.recv() => {}
+            _ = sigterm.recv() => {}
         }
-    }
-    #[cfg(not(unix))]
-    tokio::signal::ctrl_c().await
+    })
+}
+
+/// Catches Ctrl-C from now on. The future waits for it.
+#[cfg(windows)]
+pub(crate) fn terminated() -> io::Result<impl Future<Output = ()>> {
+    let mut ctrl_c = tokio::signal::windows::ctrl_c()?;
+    Ok(async move {
+        ctrl_c.recv().await;
+    })
 }

@@ -28,11 +28,12 @@ pub(crate) struct Token {
 pub(crate) async fn run(mut args: impl Iterator<Item = String>) -> anyhow::Result<()> {
     let model = args.next().context("expected: worker MODEL FOUNDER...")?;
     let node = Node::builder("127.0.0.1:0").founders(args).join().start().await?;
+    let terminated = terminated()?;
     let _server = serve(&node, &model).await?;
     println!("serving the model {model}");
 
     // The shutdown takes no new requests, and gives the answers in progress 8 s.
-    terminated().await?;
+    terminated.await;
     Ok(node.shutdown().await?)
 }
 
