@@ -239,16 +239,21 @@ async fn a_sender_that_waits_in_an_inbox_is_lost_with_it(cluster: Arc<Cluster>) 
 }
 
 async fn a_sender_that_cannot_reach_its_receiver_is_lost(cluster: Arc<Cluster>) {
+    delay(&cluster);
     let reader = cluster.node().await;
     let middle = cluster.node().await;
-    let writer = cluster.node().await;
-    cluster.black_hole(0, 2);
-    cluster.black_hole(2, 0);
+    let writer = cluster.node_with(|config| config.times.lane = Duration::from_secs(5)).await;
     let (sender, mut items) = reader.channel::<u32>();
     let sender = pass(sender, &reader, &middle).await;
-
     let sender = pass(sender, &middle, &writer).await;
+
+    // The node in the middle would relay. It can be reached again in time to be told of an arrival.
+    for other in [0, 1] {
+        cluster.black_hole(2, other);
+        cluster.black_hole(other, 2);
+    }
     soon("the error", sender.send(0)).await.unwrap_err();
+    cluster.heal(1, 2);
     assert_eq!(rest(&mut items).await, [Got::Lost]);
 }
 
