@@ -143,7 +143,7 @@ fn a_command_that_fails_cuts_its_stream_after_its_whole_lines() {
 fn a_command_that_was_meant_to_keep_running_ends_its_server() {
     let cluster = Cluster::start();
     let script = r#"echo '{"id": null, "outcome": "done"}'"#;
-    let mut server = serve_script(&cluster, &["--stream"], script);
+    let mut server = serve(&cluster, &["--stream"], &["sh", "-c", script]);
 
     let (_, said) = call(&cluster, &["--stream"], b"x").is_cut(5);
     assert!(said.contains("--keep-running"), "{said}");
