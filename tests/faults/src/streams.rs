@@ -46,6 +46,8 @@ pub async fn frozen_and_killed(over: Over, form: Form) -> Score {
     serve(&mut stage).await;
 
     begin(&mut stage, PATIENCE).await;
+    // A closed port proves little to a node that has not dialled it yet, and the new server would wait for `times.lane`.
+    sleep(Duration::from_secs(1)).await;
     let killed = Instant::now();
     stage.kill(CALLER);
     wait_for(&stage, SERVER, StreamState::Idle).await;

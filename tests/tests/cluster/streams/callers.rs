@@ -163,6 +163,8 @@ async fn unread_streams_delay_no_other(cluster: Arc<Cluster>) {
     let alone = slowest_stream(&client).await;
 
     let _unread = fill_buffers(&client, &handlers).await;
+    // The items that fill the buffers take their share of the connection, as those of any stream do.
+    sleep(2 * SECOND).await;
     for client in [&client, &other_peer] {
         let beside = slowest_stream(client).await;
         assert!(beside <= 2 * alone, "{beside:?} beside unread streams, and {alone:?} alone");

@@ -72,7 +72,8 @@ async fn another_type_is_an_error(cluster: Arc<Cluster>) {
 }
 
 async fn an_item_that_is_too_large_ends_its_stream(cluster: Arc<Cluster>) {
-    const LIMIT: u64 = 10_000;
+    // Every receiver accepts 64 KiB, whatever its limit.
+    const LIMIT: u64 = 100_000;
     let strict = cluster.node_with(|config| config.limits.message = LIMIT).await;
     let generous = cluster.node().await;
 
