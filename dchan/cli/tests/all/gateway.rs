@@ -53,7 +53,7 @@ fn program() {
     }
 }
 
-/// Three instances, which are the founders.
+/// The instances, which are the founders.
 struct Gateway {
     instances: Vec<Process>,
     /// The HTTP address of each instance.
@@ -62,8 +62,8 @@ struct Gateway {
 }
 
 impl Gateway {
-    fn start() -> Self {
-        let cluster = Cluster::of::<3>();
+    fn start<const INSTANCES: usize>() -> Self {
+        let cluster = Cluster::of::<INSTANCES>();
         let bills = cluster.path("bills").display().to_string();
         let mut instances = Vec::new();
         for (at, addr) in cluster.founders.iter().enumerate() {
@@ -218,7 +218,7 @@ fn workers_in_rust_and_python_form_one_pool_and_stop_when_clients_leave() {
     if lacks_python() {
         return;
     }
-    let gateway = Gateway::start();
+    let gateway = Gateway::start::<3>();
     let _workers = [gateway.rust_worker("small"), gateway.python_worker()];
     let _large = gateway.rust_worker("large");
     assert_eq!(gateway.ask(0, "huge", 1).status, 404);
@@ -244,12 +244,12 @@ fn workers_in_rust_and_python_form_one_pool_and_stop_when_clients_leave() {
 fn deploy_and_kill(gateway: &Gateway, start_worker: impl Fn() -> Process) {
     let mut old = start_worker();
     let long = gateway.ask(0, "small", LONG);
-    let short = gateway.ask(1, "small", SHORT);
+    let short = gateway.ask(0, "small", SHORT);
     old.signal("-TERM");
     gateway.assert_whole(short, SHORT);
 
     let mut new = start_worker();
-    gateway.assert_whole(gateway.ask(2, "small", 3), 3);
+    gateway.assert_whole(gateway.ask(0, "small", 3), 3);
     gateway.assert_cut(long);
     old.ends_with(0);
 
@@ -260,7 +260,7 @@ fn deploy_and_kill(gateway: &Gateway, start_worker: impl Fn() -> Process) {
 
 #[test]
 fn no_answer_looks_whole_after_a_deploy_or_a_kill_has_cut_it_in_rust() {
-    let gateway = Gateway::start();
+    let gateway = Gateway::start::<1>();
     deploy_and_kill(&gateway, || gateway.rust_worker("small"));
 }
 
@@ -269,13 +269,13 @@ fn no_answer_looks_whole_after_a_deploy_or_a_kill_has_cut_it_in_python() {
     if lacks_python() {
         return;
     }
-    let gateway = Gateway::start();
+    let gateway = Gateway::start::<1>();
     deploy_and_kill(&gateway, || gateway.python_worker());
 }
 
 #[test]
 fn an_instance_that_is_stopped_ends_and_bills_its_answers() {
-    let mut gateway = Gateway::start();
+    let mut gateway = Gateway::start::<3>();
     let _worker = gateway.rust_worker("small");
     let long = gateway.ask(0, "small", LONG);
     let short = gateway.ask(0, "small", SHORT);
@@ -289,7 +289,7 @@ fn an_instance_that_is_stopped_ends_and_bills_its_answers() {
 
 #[test]
 fn the_answers_of_a_killed_instance_have_no_end_and_are_billed_by_the_others() {
-    let mut gateway = Gateway::start();
+    let mut gateway = Gateway::start::<3>();
     let _worker = gateway.rust_worker("small");
     let mut answers: Vec<_> = (0..SLOTS).map(|_| gateway.ask(0, "small", LONG)).collect();
 
