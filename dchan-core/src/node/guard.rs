@@ -374,9 +374,13 @@ impl SenderInTransit {
         let (receiver, node) = self.receiver;
 
         self.inner.shared.spawn_until_stopped(async move {
-            // The process that took the message reports the arrival only once the receiver has answered it.
-            if outcome == Outcome::Taken {
-                sleep(inner.shared.config.times.lane).await;
+            // The process that took the message reports the arrival only once the receiver has answered it. The failure
+            // of a job can overtake that report too, but may also mean that no report will come.
+            let times = inner.shared.config.times;
+            match outcome {
+                Outcome::Taken => sleep(times.lane).await,
+                Outcome::Failed => sleep(times.silence).await,
+                _ => {}
             }
 
             // If the arrival was reported meanwhile, the kept sender is already gone.
