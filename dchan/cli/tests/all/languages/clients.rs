@@ -109,8 +109,8 @@ fn keys_names_and_headers_that_are_not_ascii_give_what_curl_gives() {
             assert_eq!(results(&site.finish(&mut curl)), [json!({"id": id, "added": false})]);
         }
 
-        let jobs = json(&site.cluster, "jobs grüße/日 --json");
-        assert_eq!(jobs[0]["headers"], json!({"tö": "日本"}));
+        let jobs = results(&ok(&site.cluster, "jobs grüße/日 --export", ""));
+        assert_eq!(each(&jobs.into(), "headers"), json!(vec![json!({"tö": "日本"}); 3]));
     }
 }
 

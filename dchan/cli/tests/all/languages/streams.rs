@@ -82,12 +82,17 @@ fn a_stream_whose_handler_fails_or_exits_ends_with_an_error_after_its_items() {
         let empty = site.read_stream("async", &json!({"name": "it", "count": 0}));
         assert!(empty.code == 0 && empty.out.is_empty(), "{empty:?}");
 
-        for (then, count) in [("fail", 0), ("fail", 3), ("garble", 3), ("exit", 3)] {
+        for (then, count, reason) in [
+            ("fail", 0, "no paper"),
+            ("fail", 3, "no paper"),
+            ("garble", 3, "TypeError"),
+            ("exit", 3, "exit status 0"),
+        ] {
             let ended =
                 site.read_stream("async", &json!({"name": "it", "count": count, "then": then}));
             assert_eq!(results(&ended), (1..=count).map(Value::from).collect::<Vec<_>>());
             assert!(ended.code == 1 && ended.err.contains("the status is 502"), "{ended:?}");
-            assert_eq!(ended.err.contains("no paper"), then == "fail", "{ended:?}");
+            assert!(ended.err.contains(reason), "{ended:?}");
         }
     }
 }
