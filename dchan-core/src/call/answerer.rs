@@ -20,7 +20,6 @@ use super::{
 use crate::{
     Boot, Namespace, NodeId, ReceiverId,
     base::Erased,
-    channel::OpenJob,
     inbox::{Core, Inbox},
     lane::EncodeFault,
     router::{Outgoing, Router, Unassigned},
@@ -109,17 +108,14 @@ impl Answerer {
         }
     }
 
-    /// Sends the answer to the request `job` or, if that cannot be encoded, an error. The job frees its slot if the answer
-    /// has to wait for room. Gives up when the call is cancelled or its deadline has passed, or when the caller counts as
-    /// gone.
-    ///
-    /// The reference to the job is unique, because a shared one would need a request that is `Sync`.
-    pub(super) async fn answer<R: Send + 'static, T: Serialize + Send + 'static>(
+    /// Sends the answer to a call or, if that cannot be encoded, an error. Calls `on_waiting` once before it waits for
+    /// room. Gives up when the call is cancelled or its deadline has passed, or when the caller counts as gone.
+    pub(super) async fn answer<T: Serialize + Send + 'static>(
         &self,
-        job: &mut OpenJob<R>,
         caller: Caller,
         status: Status,
         body: Option<T>,
+        on_waiting: OnWaiting<'_>,
     ) {
         // A caller in this process gets the value itself, without encoding.
         if caller.process == self.calls.peers.shared.me.boot {
@@ -136,9 +132,19 @@ impl Answerer {
 
         let assigned = router.assign(&mut message);
         if matches!(assigned, Err(Unassigned::Full | Unassigned::Faulty)) {
-            let mut on_waiting = move |bytes| job.on_answer_waiting(bytes);
-            self.answer_later(caller, &router, Box::new(message), &mut on_waiting).await;
+            self.answer_later(caller, &router, Box::new(message), on_waiting).await;
         }
+    }
+
+    /// Like [`answer`](Self::answer), for a failure, which may have a `reason`. This is not compiled for each server.
+    pub(super) fn answer_failure<'a>(
+        &'a self,
+        caller: Caller,
+        status: Status,
+        reason: Option<String>,
+        on_waiting: OnWaiting<'a>,
+    ) -> Erased<'a, ()> {
+        Erased::new(self.answer(caller, status, reason, on_waiting))
     }
 
     /// Sends an answer that `router` has refused, or else the reason, unless the call is cancelled first.

@@ -3,7 +3,10 @@
 use std::{ops::RangeInclusive, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use serde::{Deserialize, Deserializer, Serialize, Serializer, de::IgnoredAny};
+use serde::{
+    Deserialize, Deserializer, Serialize, Serializer,
+    de::{self, IgnoredAny},
+};
 use tokio::time::Instant;
 
 use crate::{Boot, Namespace, NamespaceError, ReceiverId, config::SizeLimit, inbox::AnnouncedType};
@@ -87,7 +90,7 @@ pub(super) struct Response<T> {
 }
 
 /// The kind of a [`Response`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Status {
     /// The answer is in the body.
     Answered,
@@ -124,6 +127,78 @@ pub(super) enum Status {
     /// The caller of a stream has read items. The server that receives this may send items until their total cost has
     /// reached `limit`.
     Credit { limit: u64 },
+}
+
+/// A [`Status`] on the wire: its code, and two numbers that are 0 unless the status has them.
+///
+/// Every application compiles the decoder of its responses, and that of an enum with fields is many times larger.
+type EncodedStatus = (u8, u64, u64);
+
+impl Status {
+    #[inline]
+    fn encode(self) -> EncodedStatus {
+        match self {
+            Self::Answered => (0, 0, 0),
+            Self::Panicked => (1, 0, 0),
+            Self::Unencodable => (2, 0, 0),
+            Self::Cancelled => (3, 0, 0),
+            Self::SenderArrived => (4, 0, 0),
+            Self::SenderLost => (5, 0, 0),
+            Self::TooLarge { len, max } => (6, len, max),
+            Self::AnsweredErr => (7, 0, 0),
+            Self::WrongKind => (8, 0, 0),
+            Self::Began { server } => (9, server.0, 0),
+            Self::Item { number } => (10, number, 0),
+            Self::Ended { count } => (11, count, 0),
+            Self::Failed => (12, 0, 0),
+            Self::Unread { within } => (13, within.as_secs(), within.subsec_nanos().into()),
+            Self::Interrupted => (14, 0, 0),
+            Self::Credit { limit } => (15, limit, 0),
+        }
+    }
+
+    #[inline]
+    fn decode((code, first, second): EncodedStatus) -> Option<Self> {
+        Some(match code {
+            0 => Self::Answered,
+            1 => Self::Panicked,
+            2 => Self::Unencodable,
+            3 => Self::Cancelled,
+            4 => Self::SenderArrived,
+            5 => Self::SenderLost,
+            6 => Self::TooLarge { len: first, max: second },
+            7 => Self::AnsweredErr,
+            8 => Self::WrongKind,
+            9 => Self::Began { server: Boot(first) },
+            10 => Self::Item { number: first },
+            11 => Self::Ended { count: first },
+            12 => Self::Failed,
+            13 => Self::Unread { within: duration_of(first, second)? },
+            14 => Self::Interrupted,
+            15 => Self::Credit { limit: first },
+            _ => return None,
+        })
+    }
+}
+
+/// Returns `None` if the sum overflows.
+fn duration_of(secs: u64, nanos: u64) -> Option<Duration> {
+    Duration::from_secs(secs).checked_add(Duration::from_nanos(nanos))
+}
+
+impl Serialize for Status {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        self.encode().serialize(serializer)
+    }
+}
+
+impl<'de> Deserialize<'de> for Status {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        match Self::decode(EncodedStatus::deserialize(deserializer)?) {
+            Some(status) => Ok(status),
+            None => Err(de::Error::custom("the status of a response is unknown")),
+        }
+    }
 }
 
 /// A [`Response`] whose body is not decoded.
@@ -200,6 +275,18 @@ mod tests {
         let bytes = postcard::to_vec(&response).unwrap();
         assert_eq!(read_head(&bytes, None), Some((1 << 40, Status::Answered)));
         assert_eq!(read_head(&[7], None), None);
-        assert_eq!(read_head(&[7, 99], None), None);
+        assert_eq!(read_head(&[7, 99, 0, 0], None), None);
+    }
+
+    #[test]
+    fn each_code_is_the_code_of_its_status() {
+        let statuses: Vec<_> =
+            (0..=u8::MAX).filter_map(|code| Status::decode((code, 5, 6))).collect();
+        assert_eq!(statuses.len(), 16);
+        for (code, status) in (0..).zip(statuses) {
+            assert_eq!(status.encode().0, code);
+            assert_eq!(Status::decode(status.encode()), Some(status));
+        }
+        assert_eq!(Status::decode((13, u64::MAX, u64::MAX)), None);
     }
 }

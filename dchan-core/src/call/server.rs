@@ -254,7 +254,9 @@ impl<F> Dispatcher<F> {
         if credit.is_some() != F::SERVES_STREAMS {
             self.times.add_failed();
             return Some(Box::pin(async move {
-                answerer.answer(&mut job, caller, Status::WrongKind, None::<()>).await;
+                answerer
+                    .answer_failure(caller, Status::WrongKind, None, &mut on_waiting(&mut job))
+                    .await;
                 job.done();
             }));
         }
@@ -278,6 +280,12 @@ impl<F> Dispatcher<F> {
             AcceptedCall { job, context, span, handling, answerer, caller, is_to_all, credit };
         Some(self.handler.begin(body, call))
     }
+}
+
+/// Returns the function that frees the slot of a request whose answer has to wait. The reference is unique, because a shared
+/// one would need a request that is `Sync`.
+pub(super) fn on_waiting<R: Send + 'static>(job: &mut OpenJob<R>) -> impl FnMut(u64) + Send {
+    move |bytes| job.on_answer_waiting(bytes)
 }
 
 impl<Req, F, Fut> Handler<Req> for F
@@ -307,7 +315,7 @@ where
                 if is_to_all && body.as_ref().is_some_and(is_err) {
                     status = Status::AnsweredErr;
                 }
-                answerer.answer(&mut job, caller, status, body).await;
+                answerer.answer(caller, status, body, &mut on_waiting(&mut job)).await;
             }
             job.done();
         };

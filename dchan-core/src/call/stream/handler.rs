@@ -20,7 +20,7 @@ use crate::{
         envelope::{Response, Status},
         handling::Handling,
         running::CallKey,
-        server::{AcceptedCall, Handler},
+        server::{AcceptedCall, Handler, on_waiting},
     },
     channel::losing_senders,
     router::Outgoing,
@@ -81,10 +81,14 @@ where
         let answering = async move {
             let last = stream.run(handling, handler, unsent_began).await;
             match last {
-                Some((status, reason @ Some(_))) => {
-                    answerer.answer(&mut job, caller, status, reason).await;
+                Some((status @ Status::Ended { .. }, _)) => {
+                    answerer.answer(caller, status, None::<T>, &mut on_waiting(&mut job)).await;
                 }
-                Some((status, None)) => answerer.answer(&mut job, caller, status, None::<T>).await,
+                Some((status, reason)) => {
+                    answerer
+                        .answer_failure(caller, status, reason, &mut on_waiting(&mut job))
+                        .await;
+                }
                 None => {}
             }
             job.done();

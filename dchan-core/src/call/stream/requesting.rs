@@ -14,7 +14,8 @@ use super::{
     inlet::{End, Inlet},
 };
 use crate::{
-    CallContext, CallError,
+    CallContext, CallError, Namespace,
+    base::Erased,
     call::{
         answer::Answer,
         attempt::{CallSettings, OpenRequest, new_receipt},
@@ -23,7 +24,9 @@ use crate::{
         pending::Options,
         retries::{Retries, Tried},
     },
+    channel::HostNode,
     lane::ReceiptCell,
+    peers::Peers,
     text::shortened,
 };
 
@@ -123,7 +126,7 @@ where
         let response = tokio::select! {
             biased;
             response = self.response_to(call) => response?,
-            error = self.silence_of_server(&receipt, item_within) => return Err(error),
+            error = silence_of_server(&self.calls.peers, &receipt, item_within) => return Err(error),
         };
 
         match response.status() {
@@ -134,25 +137,6 @@ where
             }
             _ => Err(CallError::StreamBroken),
         }
-    }
-
-    /// Waits until `item_within` has passed, and the server of a request is silent. A frozen process begins no handler.
-    /// The time alone would show nothing, because a request may wait for a slot at a healthy server.
-    async fn silence_of_server(
-        &self,
-        receipt: &ReceiptCell,
-        item_within: Option<Duration>,
-    ) -> CallError {
-        let Some(within) = item_within else {
-            return pending().await;
-        };
-
-        let peers = &self.calls.peers;
-        sleep(within).await;
-        while receipt.target().is_none_or(|server| peers.silence_of(server.node).is_zero()) {
-            sleep(peers.shared.config.times.heartbeat).await;
-        }
-        CallError::ItemTimedOut { within }
     }
 
     /// Waits for the end of a stream whose handler has begun. Without the server's last response, the request stays
@@ -171,26 +155,56 @@ where
         match end {
             End::Response(response) => {
                 call.on_ended();
-                self.result_of_stream(response, inlet.count())
+                result_of_stream(
+                    response,
+                    inlet.count(),
+                    self.sender.namespace(),
+                    self.sender.host(),
+                )
             }
             End::Failed(error) => Err(error),
         }
     }
+}
 
-    /// Interprets the last response of a stream, of which `arrived` items have come before.
-    fn result_of_stream(&self, response: Answer, arrived: u64) -> Result<(), CallError> {
-        match response.status() {
-            Status::Ended { count } if count == arrived => Ok(()),
-            Status::Ended { .. } => Err(CallError::StreamBroken),
-            Status::Failed => {
-                let reason: Option<String> =
-                    response.read(self.sender.namespace(), self.sender.host());
-                let reason = shortened(&reason.ok_or(CallError::StreamBroken)?, MAX_REASON_CHARS);
-                Err(CallError::HandlerFailed { reason })
-            }
-            Status::Unread { within } => Err(CallError::Unread { within }),
-            Status::Interrupted => Err(CallError::ServerLost),
-            status => Err(CallError::of_status(status)),
+/// Interprets the last response of a stream, of which `arrived` items have come before. `service` and `host`
+/// are as for [`Answer::read`].
+fn result_of_stream(
+    response: Answer,
+    arrived: u64,
+    service: &Namespace,
+    host: &Arc<dyn HostNode>,
+) -> Result<(), CallError> {
+    match response.status() {
+        Status::Ended { count } if count == arrived => Ok(()),
+        Status::Ended { .. } => Err(CallError::StreamBroken),
+        Status::Failed => {
+            let reason: Option<String> = response.read(service, host);
+            let reason = shortened(&reason.ok_or(CallError::StreamBroken)?, MAX_REASON_CHARS);
+            Err(CallError::HandlerFailed { reason })
         }
+        Status::Unread { within } => Err(CallError::Unread { within }),
+        Status::Interrupted => Err(CallError::ServerLost),
+        status => Err(CallError::of_status(status)),
     }
+}
+
+/// Waits until `item_within` has passed, and the server of a request is silent. A frozen process begins no handler. The time
+/// alone would show nothing, because a request may wait for a slot at a healthy server.
+fn silence_of_server<'a>(
+    peers: &'a Peers,
+    receipt: &'a ReceiptCell,
+    item_within: Option<Duration>,
+) -> Erased<'a, CallError> {
+    Erased::new(async move {
+        let Some(within) = item_within else {
+            return pending().await;
+        };
+
+        sleep(within).await;
+        while receipt.target().is_none_or(|server| peers.silence_of(server.node).is_zero()) {
+            sleep(peers.shared.config.times.heartbeat).await;
+        }
+        CallError::ItemTimedOut { within }
+    })
 }
