@@ -95,13 +95,15 @@ impl CallContext {
         span: OpenSpan,
         handler: F,
     ) -> impl Future<Output = thread::Result<F::Output>> + use<F> {
-        let handler = AssertUnwindSafe(handler).catch_unwind();
         let traced = match span.into_span() {
             // Messages and calls that the handler sends belong to its span.
-            Some(span) => Either::Left(handler.inspect(record_panic).instrument(span)),
+            Some(span) => Either::Left(Box::pin(recording_panic(handler)).instrument(span)),
             None => Either::Right(in_context(self.trace.clone(), handler)),
         };
-        CURRENT.scope(self, traced)
+
+        // The panic is caught last, because a scope drops its future once that is ready. The caller must be the one to
+        // drop what is left of the handler, whose senders are lost (rule `private-channel`).
+        AssertUnwindSafe(CURRENT.scope(self, traced)).catch_unwind()
     }
 
     /// Calls the handler function that creates the future, with this as the [`current`](Self::current) context.
@@ -119,9 +121,19 @@ impl CallContext {
     }
 }
 
-/// Marks the current span, which is the handler's, as failed if the handler panicked.
-fn record_panic<T>(handled: &thread::Result<T>) {
-    if handled.is_err() {
-        record_error(&Span::current(), CallError::PANICKED);
+/// Runs a handler, and marks the current span, which is the handler's, as failed if it panics.
+async fn recording_panic<F: Future>(handler: F) -> F::Output {
+    let _recorder = PanicRecorder;
+    handler.await
+}
+
+/// Records a panic that drops it.
+struct PanicRecorder;
+
+impl Drop for PanicRecorder {
+    fn drop(&mut self) {
+        if thread::panicking() {
+            record_error(&Span::current(), CallError::PANICKED);
+        }
     }
 }
