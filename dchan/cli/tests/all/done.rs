@@ -73,7 +73,7 @@ async fn a_sender_that_gives_up_makes_the_receiver_fail() {
     let mut got = Vec::new();
     recv.child.stdout.take().unwrap().read_to_end(&mut got).unwrap();
     recv.ends_with(1);
-    assert!(recv.stderr().contains("is gone"), "{}", recv.stderr());
+    assert!(recv.stderr().contains("is lost, so messages may be missing"), "{}", recv.stderr());
 }
 
 #[test]
