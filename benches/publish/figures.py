@@ -41,7 +41,7 @@ TAIL_LIMIT_MS = 50
 
 CHANNEL_PEERS = ["tonic-item", "tonic-batch", "zmq", "nats"]
 SIZES = {16: "16 bytes", 1024: "1 KiB", 65536: "64 KiB"}
-STREAM_PEERS = ["tonic-task", "tonic-iterator"]
+STREAM_PEERS = ["tonic-task", "tonic-iterator", "grpc-wide"]
 # How many nodes take turns.
 SENDER_COUNTS = [1, 10, 50]
 # The systems for publish and subscribe, and the hops that a message takes in each.
@@ -64,6 +64,7 @@ NAMES = {
     "apalis-polling": "apalis, polling",
     "grpc": "dchan over gRPC",
     "grpc-tls": "dchan, gRPC, TLS",
+    "grpc-wide": "dchan, buffer of 4 MiB",
     "grpc-mounted": "mounted on tonic",
     "quic": "dchan over QUIC",
     "bare": "bare TCP",

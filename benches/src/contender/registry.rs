@@ -2,6 +2,7 @@ use std::sync::Arc;
 
 use anyhow::Context;
 use clap::builder::{PossibleValue, PossibleValuesParser};
+use dchan::grpc::internal::STREAM_WINDOW;
 use dchan::{Pick, grpc::GrpcTransport, quic::QuicTransport};
 use dchan_conformance::{tcp::TcpTransport, unary::UnaryTransport};
 
@@ -173,6 +174,12 @@ impl Contenders {
             "The same, messages packed into messages of gRPC of about 64 KiB",
         ));
         all.add_with_calls(Unary);
+        let wide = Over::new(
+            "grpc-wide",
+            "dchan's streams over gRPC, with a buffer as large as tonic's window of 4 MiB",
+            GrpcTransport::new,
+        );
+        all.add_streams(wide.name(), wide.help(), wide.with_stream_buffer(STREAM_WINDOW as usize));
         all.add_streams(
             "tonic-task",
             "Bare tonic, server streaming from a task that sends into a channel",

@@ -36,6 +36,8 @@ pub(crate) struct Over {
     is_keyed: bool,
     way: Way,
     pick: Option<Pick>,
+    /// In bytes. `None` leaves the default.
+    pub(super) stream_buffer: Option<usize>,
 }
 
 impl Over {
@@ -56,6 +58,7 @@ impl Over {
             is_keyed: false,
             way: Way::Plain,
             pick: None,
+            stream_buffer: None,
         }
     }
 
@@ -73,6 +76,7 @@ impl Over {
             is_keyed: false,
             way: Way::Plain,
             pick: None,
+            stream_buffer: None,
         }
     }
 
@@ -109,6 +113,12 @@ impl Over {
     /// With another choice of receivers than each in turn.
     pub(in crate::contender) fn picking(mut self, pick: Pick) -> Self {
         self.pick = Some(pick);
+        self
+    }
+
+    /// With a buffer of so many bytes for each stream.
+    pub(in crate::contender) fn with_stream_buffer(mut self, bytes: usize) -> Self {
+        self.stream_buffer = Some(bytes);
         self
     }
 

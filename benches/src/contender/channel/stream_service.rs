@@ -32,7 +32,7 @@ impl Streams for Over {
         let node = self.join(&[to.to_owned()]).await?;
         let client = node.stream_client(SERVICE).await?;
         client.wait_for_servers(1).await?;
-        Ok(Asking { node, client })
+        Ok(Asking { node, client, buffer: self.stream_buffer })
     }
 }
 
@@ -48,13 +48,18 @@ async fn produce(request: StreamRequest, items: Items<StreamItem>) -> anyhow::Re
 pub(crate) struct Asking {
     node: Node,
     client: StreamClient<StreamRequest, StreamItem>,
+    buffer: Option<usize>,
 }
 
 impl StreamCaller for Asking {
     type Reader = ItemStream<StreamItem>;
 
     async fn call(&mut self, request: StreamRequest) -> anyhow::Result<Self::Reader> {
-        Ok(self.client.call(request).await?)
+        let mut call = self.client.call(request);
+        if let Some(bytes) = self.buffer {
+            call = call.buffer(bytes);
+        }
+        Ok(call.await?)
     }
 
     async fn end(self) -> anyhow::Result<()> {
