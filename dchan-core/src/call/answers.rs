@@ -22,6 +22,7 @@ use crate::{
     headers::HeaderBlock,
     inbox::{AnnouncedType, Batch, Body, Inbox, Next},
     lane::Volume,
+    link::on_messages_for_task,
     wire::Flags,
 };
 
@@ -140,6 +141,10 @@ fn deliver_frame<'a>(
             Some((id, status)) => {
                 // The end of a stream must not overtake its items.
                 items.flush();
+                if matches!(status, Status::Began { .. } | Status::Ended { .. }) {
+                    on_messages_for_task(id, 1);
+                }
+
                 let message = frame.slice_ref(message);
                 let response =
                     EncodedResponse { status, message, announced_type: announced_type.cloned() };

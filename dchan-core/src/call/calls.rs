@@ -293,6 +293,15 @@ impl Calls {
         router.assign(&mut Outgoing::new(response, Flags::default(), None)) != Err(Unassigned::Full)
     }
 
+    /// Writes the notifications for a process to its connection, without waiting for this task to yield.
+    pub(super) fn send_notifications(&self, node: NodeId, process: Boot) {
+        if process != self.peers.shared.me.boot
+            && let Some(router) = self.router_to(node, process, AnswerLane::COMMON)
+        {
+            router.send_waiting();
+        }
+    }
+
     /// Sends a notification to another process, as soon as the common lane has room, unless `wait` ends before.
     pub(super) async fn notify(
         &self,

@@ -224,10 +224,29 @@ pub(super) fn read_head(
             Some((response.id, response.status))
         }
         _ => {
-            let (head, _body) = postcard::take_from_bytes(message).ok()?;
-            Some(head)
+            // This runs for each item, and postcard's own function for numbers is not inlined.
+            let mut rest = message;
+            let id = take_varint(&mut rest)?;
+            let code = *rest.split_off_first()?;
+            let first = take_varint(&mut rest)?;
+            let second = take_varint(&mut rest)?;
+            Some((id, Status::decode((code, first, second))?))
         }
     }
+}
+
+/// Removes a `u64` as postcard writes it: seven bits in each byte, the lowest first, and the eighth set if more follow.
+#[inline]
+fn take_varint(bytes: &mut &[u8]) -> Option<u64> {
+    let mut number = 0;
+    for shift in (0..u64::BITS).step_by(7) {
+        let byte = *bytes.split_off_first()?;
+        number |= u64::from(byte & 0x7f) << shift;
+        if byte < 0x80 {
+            return Some(number);
+        }
+    }
+    None
 }
 
 /// Returns the internal request channel of a service.
@@ -275,6 +294,14 @@ mod tests {
         let bytes = postcard::to_vec(&response).unwrap();
         assert_eq!(read_head(&bytes, None), Some((1 << 40, Status::Answered)));
         assert_eq!(read_head(&[7], None), None);
+        assert_eq!(read_head(&[0xff; 20], None), None);
+
+        for number in [0, 127, 128, 1 << 56, u64::MAX] {
+            let status = Status::TooLarge { len: number, max: !number };
+            let bytes =
+                postcard::to_vec(&Response::<()> { id: number, status, body: None }).unwrap();
+            assert_eq!(read_head(&bytes, None), Some((number, status)));
+        }
         assert_eq!(read_head(&[7, 99, 0, 0], None), None);
     }
 

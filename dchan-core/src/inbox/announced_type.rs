@@ -10,7 +10,7 @@
 use std::{
     any::TypeId,
     fmt,
-    hash::{DefaultHasher, Hash, Hasher},
+    hash::{Hash, Hasher},
     sync::{
         Arc,
         atomic::{AtomicBool, AtomicUsize, Ordering},
@@ -201,9 +201,30 @@ impl AnnouncedType {
 
 /// Returns a number that identifies the type `T` within this process.
 fn type_number<T: 'static>() -> u64 {
-    let mut hasher = DefaultHasher::new();
+    let mut hasher = TypeIdHasher(0);
     TypeId::of::<T>().hash(&mut hasher);
     hasher.finish()
+}
+
+/// Keeps the bits of a [`TypeId`], which are a hash already. Each answer and each item needs them.
+struct TypeIdHasher(u64);
+
+impl Hasher for TypeIdHasher {
+    #[inline]
+    fn write_u64(&mut self, bits: u64) {
+        self.0 = self.0.rotate_left(29) ^ bits;
+    }
+
+    fn write(&mut self, bytes: &[u8]) {
+        for byte in bytes {
+            self.0 = self.0.rotate_left(8) ^ u64::from(*byte);
+        }
+    }
+
+    #[inline]
+    fn finish(&self) -> u64 {
+        self.0
+    }
 }
 
 impl SchemaType {

@@ -15,9 +15,11 @@ mod inline_task;
 mod liveness;
 mod outbox;
 mod rank;
+mod repeats;
 mod session;
 mod side;
 
+pub(crate) use self::repeats::on_messages_for_task;
 pub(crate) use error::ProtocolError;
 pub(crate) use handshake::{HandshakeError, exchange_hello, expect_hello, refuse, welcome};
 pub(crate) use inline_task::InlineTask;

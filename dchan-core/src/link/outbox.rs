@@ -250,6 +250,11 @@ impl Outbox {
         false
     }
 
+    /// Keeps the next lone message from being sent at once, because its task is about to add more.
+    pub(crate) fn expect_more(&self) {
+        self.may_send_at_once.store(false, Relaxed);
+    }
+
     /// Records how many frames arrived from the peer in one batch. After any batch, the next lone message is sent at
     /// once. After a batch of several frames, credit for the peer is held back for batching.
     pub(crate) fn on_frames_received(&self, frames: usize) {

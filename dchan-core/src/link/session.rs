@@ -22,6 +22,7 @@ use super::{
     heartbeat_schedule::HeartbeatSchedule,
     liveness::Liveness,
     outbox::{ControlQueue, WakeReason},
+    repeats::take_repeats,
 };
 use crate::{
     Breach, ErrorKind, Frame, FrameBatch, LaneId, Received, Timers, TransportError,
@@ -196,7 +197,9 @@ impl Session {
             self.activity.is_handling.store(false, Relaxed);
 
             self.counters.received.add_messages(messages);
-            self.outbox.on_messages_received(messages);
+            // The repeats may include messages that another thread has received and left to this one.
+            let tasks = messages.saturating_sub(take_repeats()).max(messages.min(1));
+            self.outbox.on_messages_received(tasks);
             if arrived - acknowledged >= ACK_INTERVAL_BYTES {
                 acknowledged = arrived;
                 self.outbox.control(Control::Received(arrived));

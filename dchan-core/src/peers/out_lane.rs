@@ -369,12 +369,9 @@ impl OutLane {
         }
     }
 
-    /// Writes what waits for the lane's connection on this thread, without waiting for the senders to yield.
-    pub(crate) fn send_waiting(&self) {
-        let outbox = self.state.lock().attachment.outbox();
-        if let Some(outbox) = outbox {
-            outbox.send_waiting();
-        }
+    /// The outbox of the lane's connection, if there is one.
+    pub(crate) fn outbox(&self) -> Option<Arc<Outbox>> {
+        self.state.lock().attachment.outbox()
     }
 
     /// Attaches the lane to a connection of its peer.

@@ -9,8 +9,9 @@ use tokio::time::Instant;
 
 /// The least that an item costs, in bytes, so that the credit also bounds the number of items.
 const MIN_ITEM_COST: u64 = 32;
-/// Credit is returned in this many parts of the buffer. The handler has the other parts to go on with meanwhile.
-const GRANTS_PER_BUFFER: u64 = 4;
+/// Credit is returned in this many parts of the buffer. The handler has the rest to go on with meanwhile. With
+/// more parts, each item of 64 KiB would cost a write and a wake-up in each direction.
+const GRANTS_PER_BUFFER: u64 = 2;
 /// While the server has no credit, less than a part is returned at most this often. That shows it that a slow caller
 /// still reads.
 const SMALL_GRANT_INTERVAL: Duration = Duration::from_millis(10);
@@ -85,6 +86,14 @@ pub(super) struct Grants {
     last_small_grant: Option<Instant>,
 }
 
+/// A new limit for the server.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Grant {
+    pub(super) limit: u64,
+    /// Whether it returns a whole part of the buffer, which is worth a write of its own.
+    pub(super) is_urgent: bool,
+}
+
 impl Grants {
     pub(super) fn new(buffer: u64) -> Self {
         Self { buffer, read: 0, returned: 0, last_small_grant: None }
@@ -93,7 +102,7 @@ impl Grants {
     /// Counts an item that was read, and returns the new limit if the server is to be told. `is_exhausted` says whether
     /// the server has used all of its credit.
     #[inline]
-    pub(super) fn on_read(&mut self, cost: u64, is_exhausted: bool) -> Option<u64> {
+    pub(super) fn on_read(&mut self, cost: u64, is_exhausted: bool) -> Option<Grant> {
         self.read += cost;
 
         let has_part = self.read - self.returned >= self.buffer / GRANTS_PER_BUFFER;
@@ -101,7 +110,7 @@ impl Grants {
             return None;
         }
         self.returned = self.read;
-        Some(self.buffer + self.read)
+        Some(Grant { limit: self.buffer + self.read, is_urgent: has_part })
     }
 
     fn take_small_grant(&mut self) -> bool {
@@ -137,13 +146,13 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn credit_returns_in_parts_and_sooner_if_the_server_waits() {
-        let mut grants = Grants::new(400);
+        let mut grants = Grants::new(200);
         assert_eq!(grants.on_read(50, false), None);
-        assert_eq!(grants.on_read(50, false), Some(500));
+        assert_eq!(grants.on_read(50, false), Some(Grant { limit: 300, is_urgent: true }));
 
-        assert_eq!(grants.on_read(32, true), Some(532));
+        assert_eq!(grants.on_read(32, true), Some(Grant { limit: 332, is_urgent: false }));
         assert_eq!(grants.on_read(32, true), None);
         tokio::time::advance(SMALL_GRANT_INTERVAL).await;
-        assert_eq!(grants.on_read(32, true), Some(596));
+        assert_eq!(grants.on_read(32, true), Some(Grant { limit: 396, is_urgent: false }));
     }
 }

@@ -104,8 +104,8 @@ impl Caller {
 
     fn read(&mut self, message: &[u8]) {
         assert_eq!(self.unread.pop_front().as_deref(), Some(message));
-        if let Some(limit) = self.grants.on_read(cost_of(message.len() as u64), false) {
-            self.account.raise_limit(limit);
+        if let Some(grant) = self.grants.on_read(cost_of(message.len() as u64), false) {
+            self.account.raise_limit(grant.limit);
         }
     }
 }

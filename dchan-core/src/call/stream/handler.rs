@@ -67,19 +67,14 @@ where
         // The beginning and the end have the type of the items, so that the lane need not announce another.
         let status = Status::Began { server: handling.calls.peers.shared.me.boot };
         let response = Response::<T> { id: caller.id, status, body: None };
-        let mut began = Outgoing::new(response, Flags::default(), None);
-        let unsent_began: Option<Box<Outgoing>> = if outlet.try_announce(&mut began) {
-            None
-        } else {
-            Some(Box::new(began))
-        };
+        let began = Box::new(Outgoing::new(response, Flags::default(), None));
 
         let items = Items::new(outlet);
         let called = context.enter(&span, || (self.handler)(request, items));
         let handler = called.map(|future| context.run(span, future.map(describe)).boxed());
 
         let answering = async move {
-            let last = stream.run(handling, handler, unsent_began).await;
+            let last = stream.run(handling, handler, began).await;
             match last {
                 Some((status @ Status::Ended { .. }, _)) => {
                     answerer.answer(caller, status, None::<T>, &mut on_waiting(&mut job)).await;
@@ -128,11 +123,11 @@ impl RunningStream {
         self,
         handling: Handling,
         handler: thread::Result<RunningHandler>,
-        unsent_began: Option<Box<Outgoing>>,
+        began: Box<Outgoing>,
     ) -> Erased<'static, Option<(Status, Option<String>)>> {
         Erased::new(async move {
             let handled = match handler {
-                Ok(handler) => self.poll_handler(&handling, handler, unsent_began).await,
+                Ok(handler) => self.poll_handler(&handling, handler, began).await,
                 Err(panic) => Some(Err(panic)),
             };
 
@@ -158,8 +153,12 @@ impl RunningStream {
         &self,
         handling: &Handling,
         mut handler: RunningHandler,
-        unsent_began: Option<Box<Outgoing>>,
+        mut began: Box<Outgoing>,
     ) -> Option<thread::Result<Result<(), String>>> {
+        // In the handler's own task, so that the connection is written when the handler first yields.
+        let is_announced = self.outlet.try_announce(&mut began);
+        let unsent_began = (!is_announced).then_some(began);
+
         let mut ended = pin!(self.wait_until_ended(handling, unsent_began));
         // This is polled each time that the handler has to wait.
         let ended = poll_fn(|cx| {

@@ -17,13 +17,14 @@ use parking_lot::Mutex;
 
 use super::{
     buffer::{Buffer, Chunk, EncodedItem},
-    credit::Account,
+    credit::{Account, Grant},
 };
 use crate::{
     CallError, NodeId,
     call::{Calls, answer::Answer, calls::Wait, envelope::Status},
     inbox::AnnouncedType,
     lane::Target,
+    link::on_messages_for_task,
 };
 
 /// The caller's end of a stream.
@@ -259,15 +260,15 @@ impl Inlet {
         self.is_exhausted.load(Relaxed)
     }
 
-    /// Raises the limit of the credit, and tells the server. Returns whether that has left a message in a lane.
-    pub(super) fn grant(self: &Arc<Self>, limit: u64) -> bool {
+    /// Raises the limit of the credit, and tells the server.
+    pub(super) fn grant(self: &Arc<Self>, Grant { limit, is_urgent }: Grant) {
         let mut state = self.state.lock();
         state.account.raise_limit(limit);
         self.is_exhausted
             .store(state.account.room() == 0 && state.request.is_some(), Relaxed);
         let (Some(id), Some(server), false) = (state.request, state.server, state.is_granting)
         else {
-            return false;
+            return;
         };
         drop(state);
 
@@ -278,8 +279,10 @@ impl Inlet {
                 .peers
                 .shared
                 .spawn_until_stopped(self.clone().grant_in_line(server, id));
+        } else if is_urgent {
+            // The reader may not yield before its buffer is empty, and the handler would wait for that long.
+            self.calls.send_notifications(server.node, process);
         }
-        process != self.calls.peers.shared.me.boot
     }
 
     /// Waits for room in the lane to the server, and sends the limit until the server has the latest one. One such task
@@ -357,6 +360,7 @@ impl<'a> ItemArrivals<'a> {
             return;
         }
 
+        on_messages_for_task(self.id, self.items.len() as u64);
         if let Some(inlet) = self.calls.streams.inlet(self.id) {
             inlet.on_items(self.from, self.id, |account, buffer| {
                 buffer.admit(account, &self.items, self.frame, self.announced_type)

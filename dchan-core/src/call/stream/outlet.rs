@@ -140,7 +140,11 @@ impl Outlet {
     pub(super) fn try_announce(&self, began: &mut Outgoing) -> bool {
         match &self.path {
             Path::Local(inlet) => inlet.on_handler_began(self.caller.node, self.caller.id),
-            Path::Remote(router) => return router.assign(began) != Err(Unassigned::Full),
+            Path::Remote(router) => {
+                // A short stream then takes one write, and wakes its caller once.
+                router.expect_more();
+                return router.assign(began) != Err(Unassigned::Full);
+            }
             Path::None => self.end_with(End::OVER),
         }
         true

@@ -10,7 +10,7 @@ use std::{
 
 use futures::{FutureExt, future::BoxFuture};
 use serde::de::DeserializeOwned;
-use tokio::sync::oneshot;
+use tokio::{sync::oneshot, task::coop::poll_proceed};
 
 use super::{
     buffer::Chunk,
@@ -30,8 +30,6 @@ pub(super) struct Reader {
     /// The items that are read next.
     chunk: Chunk,
     grants: Grants,
-    /// Credit waits in a lane, whose writer may need this thread.
-    must_yield: bool,
     timer: Option<ItemTimer>,
     /// The channel of the requests.
     service: Namespace,
@@ -67,7 +65,6 @@ impl Reader {
             progress: Progress::Polled(requesting),
             chunk: Chunk::EMPTY,
             grants: Grants::new(buffer),
-            must_yield: false,
             timer: item_within.map(ItemTimer::new),
             service,
             host,
@@ -89,12 +86,6 @@ impl Reader {
     /// Polls for an item that can be [taken](Self::take). Returns `false` at the end of a whole stream.
     #[inline]
     pub(super) fn poll_item(&mut self, cx: &mut Context<'_>) -> Poll<Result<bool, CallError>> {
-        if self.must_yield {
-            // Otherwise the credit would leave only once the buffer is empty, and the handler would wait meanwhile.
-            self.must_yield = false;
-            cx.waker().wake_by_ref();
-            return Poll::Pending;
-        }
         if !self.chunk.is_empty() {
             return Poll::Ready(Ok(true));
         }
@@ -109,8 +100,8 @@ impl Reader {
             return Err(self.on_unreadable());
         };
 
-        if let Some(limit) = self.grants.on_read(cost, self.inlet.is_exhausted()) {
-            self.must_yield = self.inlet.grant(limit);
+        if let Some(grant) = self.grants.on_read(cost, self.inlet.is_exhausted()) {
+            self.inlet.grant(grant);
         }
         Ok(item)
     }
@@ -134,6 +125,8 @@ impl Reader {
     fn poll_chunk(&mut self, cx: &mut Context<'_>) -> Poll<Result<bool, CallError>> {
         // A stream that waits keeps no memory of the items before.
         self.chunk = Chunk::EMPTY;
+        // A caller that never catches up must still let other tasks run.
+        let budget = ready!(poll_proceed(cx));
 
         self.chunk = loop {
             match &self.progress {
@@ -153,6 +146,7 @@ impl Reader {
             self.poll_requests(cx);
             ready!(self.poll_change(cx, running));
         };
+        budget.made_progress();
 
         if let Some(timer) = &mut self.timer {
             timer.reset();

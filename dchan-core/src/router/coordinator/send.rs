@@ -26,6 +26,7 @@ use crate::{
     ReceiverId,
     base::retry::RetryPolicy,
     lane::{Encoding, Key, Message, Meta},
+    link::Outbox,
     peers::{LaneOwner, OutLane},
     router::{
         LinePosition, LocalLane, Outgoing, Reserved, Route, Unassigned,
@@ -126,9 +127,20 @@ impl Router {
 
     /// Writes the accepted messages to their connections at once, for a sender that will not yield soon.
     pub(crate) fn send_waiting(&self) {
+        self.for_each_outbox(Outbox::send_waiting);
+    }
+
+    /// Leaves the next message in its lane until the sending task yields, so that it shares a write with those after it.
+    pub(crate) fn expect_more(&self) {
+        self.for_each_outbox(Outbox::expect_more);
+    }
+
+    fn for_each_outbox(&self, act: fn(&Outbox)) {
         for route in self.routes.load().iter() {
-            if let Route::Remote(lane) = route {
-                lane.send_waiting();
+            if let Route::Remote(lane) = route
+                && let Some(outbox) = lane.outbox()
+            {
+                act(&outbox);
             }
         }
     }
