@@ -38,11 +38,11 @@ pub enum CallError {
         /// The timeout of the call.
         within: Duration,
     },
-    /// The server's process is gone, or was unreachable for too long.
-    #[error("the server was lost before it answered")]
+    /// The server's process is gone, or the two nodes could not reach each other for too long.
+    #[error("the server was lost, or has lost this node, before its answer was complete")]
     ServerLost,
     /// The server's node stopped before the handler finished.
-    #[error("the server stopped before it answered")]
+    #[error("the server stopped before its answer was complete")]
     ServerStopped,
     /// The handler panicked.
     #[error("the handler panicked")]
@@ -57,7 +57,7 @@ pub enum CallError {
     #[error("the server takes requests of another type")]
     WrongRequest,
     /// The type of the answer, or of an item, is incompatible with the client's, or the server cannot encode it.
-    #[error("the answer cannot be {}", if *.is_encoded { "decoded: it has another type" } else { "encoded" })]
+    #[error("the answer, or an item of it, cannot be {}", if *.is_encoded { "decoded: it has another type than the client expects" } else { "encoded" })]
     WrongAnswer {
         /// `true` if the server encoded the answer but the client could not decode it. `false` if the server could not
         /// encode it or it was too large.
