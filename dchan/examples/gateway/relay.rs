@@ -69,12 +69,13 @@ pub(crate) enum Refusal {
     Stopping,
 }
 
-/// Why an answer is not whole.
+/// Why an answer is not whole. The client gets these texts.
 #[derive(Debug, thiserror::Error)]
 enum Interruption {
     #[error("the client has left")]
     ClientLeft,
-    #[error(transparent)]
+    /// Its cause goes only to the log, because a worker's error can show paths, addresses or other prompts.
+    #[error("no worker has finished the answer")]
     Worker(#[from] CallError),
     #[error("the answer has taken longer than {ANSWER_TIMEOUT:?}")]
     TooLong,
@@ -139,7 +140,8 @@ impl Relay {
             return;
         };
         if let Err(error) = self.billing.begin(&request, &model).await {
-            return last.send(Piece::Error(format!("the request cannot be billed: {error}")));
+            println!("the request {request} cannot be billed: {error}");
+            return last.send(Piece::Error("the request cannot be billed".into()));
         }
 
         // Any other branch drops the stream of tokens, which cancels the worker's handler.
@@ -152,6 +154,9 @@ impl Relay {
             passed = self.pass_tokens(&model, prompt, &client, &mut tokens) => passed,
         };
 
+        if let Err(Interruption::Worker(cause)) = &passed {
+            println!("the request {request} has failed: {cause}");
+        }
         let (ending, piece) = match passed {
             Ok(()) => (Ending::Whole, Piece::End),
             Err(left @ Interruption::ClientLeft) => {

@@ -2,14 +2,14 @@
 
 use std::{fs, time::Duration};
 
-use dchan::{Server, testing::Cluster};
+use dchan::{Items, Server, testing::Cluster};
 use tempfile::TempDir;
 use tokio::time::sleep;
 
 use super::{
     billing::{Bill, Database, Ending, LOST_AFTER},
     relay::{Answer, Piece, Refusal, Relay},
-    worker::{self, Prompt, SLOTS},
+    worker::{self, Prompt, SLOTS, Token},
 };
 
 /// The nodes before this one are the instances, and the founders.
@@ -138,6 +138,21 @@ async fn a_client_that_never_reads_is_cut() -> anyhow::Result<()> {
 
     assert_eq!(gateway.bill(&answer.request).await?, (1, Ending::Cut));
     assert!(matches!(read_rest(&mut answer, 0).await, (1, Piece::Error(_))));
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_error_of_a_worker_is_not_shown_to_the_client() -> anyhow::Result<()> {
+    let gateway = Gateway::start(&[]).await?;
+    let node = gateway.cluster.node(1);
+    node.set_tags([("model", "small")]).await?;
+    let fail = async |_: Prompt, _: Items<Token>| Err::<(), _>("cannot open /secret");
+    let _server = node.serve_stream("generate", fail).await?;
+
+    let mut answer = gateway.ask(0, "small", 1)?;
+    let error = Piece::Error("no worker has finished the answer".into());
+    assert_eq!(read_rest(&mut answer, 0).await, (0, error));
+    assert_eq!(gateway.bill(&answer.request).await?, (0, Ending::Cut));
     Ok(())
 }
 
