@@ -50,7 +50,7 @@ mod turns;
 mod waiting;
 
 #[cfg(feature = "fuzzing")]
-pub use self::stream::fuzzing::stream_items;
+pub(crate) use self::stream::fuzzing::CheckedCaller;
 pub(crate) use self::{
     calls::{Calls, Transfer},
     envelope::{Request, service, size_limit_of},

@@ -8,6 +8,7 @@
 mod chunks;
 mod handshake;
 mod input;
+mod items;
 mod lanes;
 mod pair;
 mod schemas;
@@ -18,13 +19,13 @@ pub use self::{
     chunks::chunk_assembly,
     handshake::handshake,
     input::Input,
+    items::stream_items,
     lanes::lane_events,
     pair::{Pair, encode},
     schemas::schemas,
     streams::{stream_seeds, streams},
     wire::wire,
 };
-pub use crate::call::stream_items;
 
 /// The longest error that a peer may cause, in characters: each is a log line.
 const LONGEST: usize = 1024;

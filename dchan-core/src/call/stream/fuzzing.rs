@@ -1,4 +1,4 @@
-//! The fuzzer's entry point for the items that a server sends to a caller.
+//! The caller's end of a stream without a node, for the fuzzer.
 
 use std::collections::VecDeque;
 
@@ -8,38 +8,11 @@ use super::{
     buffer::{Buffer, Chunk, EncodedItem, unpack},
     credit::{Account, Grants, cost_of},
 };
-use crate::{
-    call::{answer::Answer, envelope::read_head},
-    fuzzing::Input,
-};
+use crate::call::{answer::Answer, envelope::read_head};
 
-/// Feeds in items with any numbers and sizes, and reads them in between. The reader must get exactly the admitted ones, in
-/// order, and the unread ones must exceed the buffer by one item at most.
-pub fn stream_items(data: &[u8]) {
-    let _head = read_head(data, None);
-
-    let mut input = Input::new(data);
-    let mut caller = Caller::new(u64::from(input.byte()).pow(2) + 1);
-    while !input.is_empty() {
-        match input.byte() % 8 {
-            0 => caller.read_chunk(),
-            items => {
-                let is_unbroken = caller.receive(items, &mut input);
-                if !is_unbroken {
-                    break;
-                }
-            }
-        }
-    }
-
-    while !caller.buffer.is_empty() {
-        caller.read_chunk();
-    }
-    assert!(caller.unread.is_empty(), "items are missing");
-    assert!(caller.account.room() > 0, "all is read, and the server has no credit");
-}
-
-struct Caller {
+/// The credit and the buffer of a stream. It panics unless the reader gets exactly the admitted items, in order, and the
+/// unread ones exceed the buffer by one item at most.
+pub(crate) struct CheckedCaller {
     size: u64,
     account: Account,
     buffer: Buffer,
@@ -48,8 +21,8 @@ struct Caller {
     unread: VecDeque<Bytes>,
 }
 
-impl Caller {
-    fn new(size: u64) -> Self {
+impl CheckedCaller {
+    pub(crate) fn new(size: u64) -> Self {
         Self {
             size,
             account: Account::new(size),
@@ -59,15 +32,24 @@ impl Caller {
         }
     }
 
-    /// Receives a frame with `count` items. Returns whether all were admitted.
-    fn receive(&mut self, count: u8, input: &mut Input<'_>) -> bool {
-        let first = self.account.count();
+    /// Reads the head of any bytes, as that of a response.
+    pub(crate) fn read_head(message: &[u8]) {
+        let _head = read_head(message, None);
+    }
+
+    /// The number of the next item.
+    pub(crate) fn due(&self) -> u64 {
+        self.account.count()
+    }
+
+    /// Receives a frame with items of these numbers and lengths. Returns whether all were admitted.
+    pub(crate) fn receive(&mut self, sent: &[(u64, usize)]) -> bool {
+        let first = self.due();
         let mut frame = Vec::new();
         let mut parts = Vec::new();
-        for due in first..first + u64::from(count) {
-            let number = input.near(due);
+        for &(number, len) in sent {
             let start = frame.len();
-            frame.resize(start + usize::from(input.byte()).pow(2) / 2, due as u8);
+            frame.resize(start + len, number as u8);
             parts.push((number, start..frame.len()));
         }
 
@@ -87,7 +69,7 @@ impl Caller {
         is_unbroken
     }
 
-    fn read_chunk(&mut self) {
+    pub(crate) fn read_chunk(&mut self) {
         match self.buffer.pop() {
             Some(Chunk::Packed { bytes, mut at, .. }) => {
                 while at < bytes.len() {
@@ -100,6 +82,15 @@ impl Caller {
             Some(Chunk::Single { .. }) => panic!("the chunk has no encoded item"),
             None => {}
         }
+    }
+
+    /// Reads all that is left, which must give the server credit.
+    pub(crate) fn finish(mut self) {
+        while !self.buffer.is_empty() {
+            self.read_chunk();
+        }
+        assert!(self.unread.is_empty(), "items are missing");
+        assert!(self.account.room() > 0, "all is read, and the server has no credit");
     }
 
     fn read(&mut self, message: &[u8]) {
