@@ -25,6 +25,10 @@ const PAUSES = [0.25, 1, 2, 4, 8, 15];
 const REMEMBER = "5m";
 // After so many seconds of silence within a response, its node is lost. A stream without items has a comment every 15 s.
 const SILENCE = 45;
+// dchan restarts a program that writes a line of more bytes, which would end its other jobs too.
+const MAX_LINE = (64 << 20) - 4;
+// A longer reason for a failure is cut, in characters.
+const MAX_REASON = 1 << 16;
 
 /**
  * A job or, under `dchan serve`, a call.
@@ -227,7 +231,9 @@ export async function* stream(service, value, { signal, ...options } = {}) {
 // Running handlers
 
 function refuseToRun() {
-  console.error("this program needs the option --keep-running: dchan work QUEUE --keep-running -- COMMAND");
+  let command = "DCHAN_SERVICE" in process.env ? "serve NAME" : "work QUEUE";
+  if ("DCHAN_STREAM" in process.env) command += " --stream";
+  console.error(`this program needs the option --keep-running: dchan ${command} --keep-running -- COMMAND`);
 
   // A shell around this program may hide its exit status, and so complete the job. It is in the job's process group.
   if ("DCHAN_ATTEMPT" in process.env) {
@@ -364,9 +370,9 @@ class Attempt {
         const { done, value } = await items.next();
         if (done) return;
 
-        // JSON.stringify would leave the field out for `undefined`.
-        const item = JSON.stringify(await value) ?? "null";
-        this.#writeLine(`{"id":${JSON.stringify(this.#job.id)},"item":${item}}`);
+        const item = stringify((await value) ?? null);
+        if (item === undefined) throw new TypeError(`the item is a ${typeof value}, which JSON cannot hold`);
+        this.#writeLine(checkSize(`{"id":${JSON.stringify(this.#job.id)},"item":${item}}`));
       }
     } finally {
       await items.return?.();
@@ -406,12 +412,19 @@ class Attempt {
 
   #failure(outcome, reason) {
     // A text that was cut short may end with half a character.
-    return this.#answer(outcome, { reason: String(reason).toWellFormed() });
+    return this.#answer(outcome, { reason: String(reason).slice(0, MAX_REASON).toWellFormed() });
   }
 
   #answer(outcome, details) {
-    return JSON.stringify({ id: this.#job.id, outcome, ...details });
+    return checkSize(stringify({ id: this.#job.id, outcome, ...details }));
   }
+}
+
+function checkSize(line) {
+  const size = Buffer.byteLength(line);
+  if (size <= MAX_LINE) return line;
+
+  throw new RangeError(`the item or reply is too large: its line has ${size} bytes, and may have ${MAX_LINE}`);
 }
 
 // Using the HTTP API
@@ -442,7 +455,7 @@ class ApiRequest {
     this.#Failure = Failure;
     this.#token = token;
     this.#url = new URL(base.replace(/\/+$/, "") + path);
-    this.#body = Buffer.from(JSON.stringify(value) ?? "");
+    this.#body = Buffer.from(stringify(value) ?? "");
 
     for (const [name, option] of Object.entries(options)) {
       const dashed = name.replace(/[A-Z]/g, (letter) => `-${letter.toLowerCase()}`);
@@ -479,7 +492,7 @@ class ApiRequest {
       const [response] = await once(request.end(this.#body), "response");
       response.setEncoding("utf8");
       if (response.statusCode >= 300) {
-        const problem = (await response.toArray()).join("").trim();
+        const problem = this.#explain(response.statusCode, (await response.toArray()).join("").trim());
         throw this.error(`status ${response.statusCode}: ${problem}`, response.statusCode);
       }
 
@@ -512,6 +525,20 @@ class ApiRequest {
   error(message, status) {
     // The error page of a proxy may repeat the request.
     return new this.#Failure(message.replaceAll(this.#token, "[token]"), { status });
+  }
+
+  // Returns the `detail` of a node's problem, or else the body, which may be from a proxy.
+  #explain(status, body) {
+    let detail;
+    try {
+      detail = JSON.parse(body).detail;
+    } catch {
+      return body;
+    }
+
+    // The node's advice is about a header, which the program does not see.
+    if (status !== 406) return detail ?? body;
+    return "Accept" in this.headers ? "the service does not stream: use call()" : "the service streams: use stream()";
   }
 }
 
@@ -593,7 +620,20 @@ function isSet(option) {
   return option !== undefined && option !== null;
 }
 
-// Reading JSON
+// Reading and writing JSON
+
+// JSON.stringify writes a collection or a promise as {}, and so loses its content. This refuses them.
+function stringify(value) {
+  const text = JSON.stringify(value);
+  // A replacer is slow.
+  if (!text?.includes("{}")) return text;
+
+  return JSON.stringify(value, (_key, part) => {
+    const isLost = [Map, Set, Promise, ArrayBuffer, Iterator].some((type) => part instanceof type);
+    if (isLost) throw new TypeError(`JSON cannot hold a ${part[Symbol.toStringTag]}: expected a plain object or an array`);
+    return part;
+  });
+}
 
 // `readline` would also end a line at U+2028, which a string of JSON may contain.
 async function* linesOf(chunks) {

@@ -68,6 +68,10 @@ _REMEMBER = "5m"
 _GRACE = 3
 # After so many seconds of silence within a response, its node is lost. A stream without items has a comment every 15 s.
 _SILENCE = 45
+# dchan restarts a program that writes a line of more bytes, which would end its other jobs too.
+_MAX_LINE = (64 << 20) - 4
+# A longer reason for a failure is cut, in characters.
+_MAX_REASON = 1 << 16
 # Escapes and spaces would count against the limits of size.
 _JSON = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":"))
 
@@ -247,7 +251,10 @@ def stream(
 
 
 def _refuse_to_run() -> NoReturn:
-    print("this program needs the option --keep-running: dchan work QUEUE --keep-running -- COMMAND", file=sys.stderr)
+    command = "serve NAME" if "DCHAN_SERVICE" in os.environ else "work QUEUE"
+    if "DCHAN_STREAM" in os.environ:
+        command += " --stream"
+    print(f"this program needs the option --keep-running: dchan {command} --keep-running -- COMMAND", file=sys.stderr)
 
     # A shell around this program may hide its exit status, and so complete the job. It leads the job's process group.
     if "DCHAN_ATTEMPT" in os.environ and os.getpgrp() != os.getpid():
@@ -512,13 +519,17 @@ class _Attempt:
 
     def _failure(self, outcome: str, reason: str) -> bytes:
         # A reason may quote a file name that is not UTF-8.
-        return self._line(outcome=outcome, reason=reason.encode(errors="backslashreplace").decode())
+        return self._line(outcome=outcome, reason=reason[:_MAX_REASON].encode(errors="backslashreplace").decode())
 
     def _line(self, **fields: object) -> bytes:
         # Only the process that has got the task speaks for it.
         if self._pipes.is_forked:
             sys.exit()
-        return _JSON.encode({"id": self.job.id, **fields}).encode()
+
+        line = _JSON.encode({"id": self.job.id, **fields}).encode()
+        if len(line) > _MAX_LINE:
+            raise ValueError(f"the item or reply is too large: its line has {len(line)} bytes, and may have {_MAX_LINE}")
+        return line
 
 
 async def _resolve(result: object) -> object:
@@ -727,7 +738,7 @@ class _Request:
         try:
             with _opener().open(request, timeout=timeout) as response:
                 if response.status >= 300:
-                    problem = response.read().decode(errors="replace").strip()
+                    problem = self._explain(response.status, response.read().decode(errors="replace").strip())
                     raise self.error(f"status {response.status}: {problem}", response.status)
 
                 # urllib has no public way to another timeout for the body.
@@ -748,6 +759,18 @@ class _Request:
     def error(self, message: str, status: int | None = None) -> RequestError:
         # The error page of a proxy may repeat the request.
         return self._failure(message.replace(self._token, "[token]"), status)
+
+    def _explain(self, status: int, body: str) -> str:
+        """Returns the `detail` of a node's problem, or else the body, which may be from a proxy."""
+        try:
+            detail = str(json.loads(body)["detail"])
+        except (ValueError, TypeError, KeyError):
+            return body
+
+        # The node's advice is about a header, which the program does not see.
+        if status != 406:
+            return detail
+        return "the service does not stream: use call()" if "Accept" in self.headers else "the service streams: use stream()"
 
 
 class _AnyStatus(urllib.request.HTTPErrorProcessor):

@@ -13,6 +13,8 @@ function* plain({ value: request, signal }) {
     if (request.then === "hang") yield sleep(3_600_000, null, { signal });
     if (request.then === "fail") throw new Error("no paper");
     if (request.then === "garble") yield 1n;
+    if (request.then === "collect") yield { numbers: new Set([1]) };
+    if (request.then === "swell") yield "x".repeat(64 << 20);
     if (request.then === "exit") process.exit(0);
   } finally {
     console.log(`${request.name} is closed after ${made} items`);

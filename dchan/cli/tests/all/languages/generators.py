@@ -19,6 +19,10 @@ def end(request):
         raise ValueError("no paper")
     if request.get("then") == "garble":
         yield object()
+    if request.get("then") == "collect":
+        yield {"numbers": {1}}
+    if request.get("then") == "swell":
+        yield "x" * (64 << 20)
     if request.get("then") == "exit":
         os._exit(0)
 

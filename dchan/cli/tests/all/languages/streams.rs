@@ -92,7 +92,7 @@ fn a_stream_whose_handler_fails_or_exits_ends_with_an_error_after_its_items() {
                 site.read_stream("async", &json!({"name": "it", "count": count, "then": then}));
             assert_eq!(results(&ended), (1..=count).map(Value::from).collect::<Vec<_>>());
             assert!(ended.code == 1 && ended.err.contains("the status is 502"), "{ended:?}");
-            assert!(ended.err.contains(reason), "{ended:?}");
+            assert!(ended.err.contains(reason) && !ended.err.contains("\"detail\""), "{ended:?}");
         }
     }
 }
@@ -157,9 +157,12 @@ fn a_call_of_the_wrong_kind_is_refused() {
         let _streams = site.serve_streams("plain", 1);
         let _calls = site.run("serve it --keep-running", "handlers");
 
-        for (function, service) in [("call", "plain"), ("stream", "it")] {
+        for (function, service, advice) in
+            [("call", "plain", "use stream()"), ("stream", "it", "use call()")]
+        {
             let ended = site.finish(&mut site.client(function, service, &json!(1), &json!({})));
             assert!(ended.code == 1 && ended.err.contains("the status is 406"), "{ended:?}");
+            assert!(ended.err.contains(advice), "{ended:?}");
         }
         site.assert_serves("plain");
     }

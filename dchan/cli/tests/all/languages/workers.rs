@@ -261,10 +261,15 @@ fn a_generator_without_credit_is_closed_at_the_end_of_stdin() {
 }
 
 #[test]
-fn an_exception_or_an_item_that_is_no_json_fails_the_stream() {
+fn an_exception_or_an_item_that_cannot_be_sent_fails_the_stream() {
     for service in ["plain", "async"] {
         for mut program in Program::each("generators", service) {
-            for (then, reason) in [("fail", "no paper"), ("garble", "TypeError")] {
+            for (then, reason) in [
+                ("fail", "no paper"),
+                ("garble", "TypeError"),
+                ("collect", "TypeError"),
+                ("swell", "too large"),
+            ] {
                 program.open_stream(then, &json!({"name": then, "count": 2, "then": then}), 64);
                 program.sends(then, 1..=2);
                 program.ends(then, "fail", reason);
