@@ -129,6 +129,9 @@ impl<Req, T> PendingStream<Req, T> {
     ///
     /// The stream itself may last any time. Inside a handler, the remaining time of the call being answered is both the
     /// default and the maximum. A retry after a handler that has begun has this time again, within that maximum.
+    ///
+    /// The caller learns that a handler has begun when that first waits or sends. If the handler computes before that, a
+    /// free thread of its runtime tells the caller a little later. A runtime without one tells it nothing until then.
     pub fn within(self, time: Duration) -> Self {
         self.set(|options| options.call.within = Some(time))
     }
