@@ -67,6 +67,15 @@ impl ItemWriter {
         }
     }
 
+    /// Waits until the buffer is not [open](Self::is_open) any more. Cancel safe.
+    pub(crate) fn closed(&self) -> impl Future<Output = ()> + Send + use<> {
+        let mut state = self.0.subscribe();
+        async move {
+            // This fails only if both ends are gone.
+            let _gone = state.wait_for(|state| state.end.is_some()).await;
+        }
+    }
+
     /// Ends the items with an error, unless they have ended already.
     pub(crate) fn fail(&self, reason: String) {
         self.end(Err(reason));

@@ -267,6 +267,10 @@ impl CommandService {
         let answer = match outcome {
             // Leaving is an ordinary way to end a stream. A handler that has ended it has logged the reason.
             Outcome::Failed(_) if is_stream && reply.is_closed() => return,
+            // A command that handles SIGTERM may stop early, and still report success.
+            Outcome::Done(_) if self.runner.watchdog().is_ending_commands() => {
+                Err("the command was terminated, because its server stops at once".into())
+            }
             // The answer of a resident command is sent as JSON, and the stdout of any other as bytes.
             Outcome::Done(answer) => Payload::read(answer, self.resident.is_some(), None)
                 .map_err(|why| format!("the answer {why}")),

@@ -312,7 +312,7 @@ A stream whose items are not read waits, and fails after 60 s.
     higher: [
         5: "the server's command failed, or its handler returned an error",
         6: "the request was not executed, because no server exists, none became free in time, or it is of another kind",
-        7: "the call or an item timed out, or the server was lost; the request may have been executed",
+        7: "the call or an item timed out, the server was lost, or its handler panicked; the request may have been executed",
     ]
 );
 
@@ -349,11 +349,11 @@ A `dchan` that the command starts finds the same cluster through the inherited D
 own port. The command has no terminal, so it cannot prompt for a password.
 
 The reply is sent when the command exits. Background processes that it started keep running. If they hold its stdout
-open, they delay the reply by at least a second.
+open, they delay the reply by at least a second, and a stream goes on until they close it.
 
 A command is terminated when its caller times out or cancels the call. On the first stop signal, the server accepts no
 more calls and lets running commands finish, for which a stream has 8 s. On a second signal, or if the server is killed,
-they receive SIGTERM, and SIGKILL 5 s later.
+they receive SIGTERM, and SIGKILL 5 s later. The call of a terminated command fails, whatever it exits with.
 
 ",
     3: "COMMAND cannot be run"

@@ -58,6 +58,7 @@ impl Child {
             },
             output: Output {
                 pipe: output,
+                read: 0,
                 splitter: Some(LineSplitter::new(b'\n', largest_message())),
             },
         })
@@ -155,6 +156,8 @@ impl Input {
 #[derive(Debug)]
 pub(super) struct Output {
     pipe: pipe::Receiver,
+    /// How many bytes have been read.
+    read: u64,
     /// `None` after the end of the output, and after an error.
     splitter: Option<LineSplitter>,
 }
@@ -162,6 +165,15 @@ pub(super) struct Output {
 impl Output {
     pub(super) fn is_open(&self) -> bool {
         self.splitter.is_some()
+    }
+
+    /// Returns how many bytes the command has written so far, as far as the system tells.
+    pub(super) fn write_position(&self) -> u64 {
+        self.read + rustix::io::ioctl_fionread(&self.pipe).unwrap_or(0)
+    }
+
+    pub(super) fn has_read_to(&self, position: u64) -> bool {
+        self.read >= position
     }
 
     /// Waits for more output or its end, and returns the lines that this completes. Cancel safe.
@@ -174,6 +186,8 @@ impl Output {
                 return Err(error);
             }
         };
+
+        self.read += len as u64;
 
         let mut lines = Vec::new();
         if len == 0 {

@@ -22,6 +22,8 @@ pub(super) struct OpenTasks {
     tasks: HashMap<JobId, OpenTask>,
     /// The streams that are low on credit. Each yields its id once its items are taken.
     renewals: FuturesUnordered<BoxFuture<'static, JobId>>,
+    /// Whether `done` does not count any more.
+    refuses_success: bool,
 }
 
 #[derive(Debug)]
@@ -122,8 +124,17 @@ impl OpenTasks {
         }
     }
 
+    /// Leaves the tasks open for which the command answers with `done` from now on, so that its end fails them.
+    pub(super) fn refuse_success(&mut self) {
+        self.refuses_success = true;
+    }
+
     /// Settles a task by the command's answer. Returns `false` if the command has no such task.
     pub(super) fn settle(&mut self, id: JobId, mut outcome: Outcome) -> bool {
+        if self.refuses_success && matches!(outcome, Outcome::Done(_)) {
+            return self.has(id);
+        }
+
         let Some(open) = self.tasks.remove(&id) else {
             return false;
         };

@@ -178,6 +178,8 @@ fn guess_answer(line: &[u8], needs_answer: bool) -> Option<(JobId, StatedOutcome
     let has_unreadable_answer = needs_answer && has_key(&text, "answer");
     let outcome = match outcomes[..] {
         ["done"] if !has_unreadable_answer => Ok(Outcome::Done(NO_ANSWER.into())),
+        // Only a call needs an answer, and its caller must not see a line that may be about other requests too.
+        ["refuse"] if needs_answer => Ok(Outcome::Refused("its reason is not valid JSON".into())),
         ["refuse"] => Ok(Outcome::Refused(format!("the command answered {}", Excerpt(line)))),
         _ => Err("it is not valid JSON"),
     };

@@ -246,7 +246,15 @@ impl Supervisor {
         }
         self.log_end(&ending, &run);
 
-        // The last lines of stderr are added only for the tasks. The user has got them on the stderr of this process.
+        // The output of a shared process may be about any request, so a caller gets none of it.
+        let for_callers = match &ending {
+            Ending::Failed(reason) if self.origin.is_service() => Some(Ending::Failed(format!(
+                "{reason}; the cause may be this request or another one: see the server's log"
+            ))),
+            _ => None,
+        };
+
+        // The last lines of stderr are added for jobs and for `top`. The user has got them on the stderr of this process.
         if let Some(stderr) = child.stderr
             && let Ending::Failed(reason) = &mut ending
         {
@@ -258,6 +266,7 @@ impl Supervisor {
         // The worker learns of a failed start first, so that it does not take the jobs again that it gives back.
         let read_position = child.input.read_position();
         self.judge(&run, &ending, lifetime, read_position > 0);
+        let ending = for_callers.unwrap_or(ending);
         let unread = run.open.settle_read(&name, &ending, read_position);
         self.take_back(unread);
 
@@ -314,6 +323,17 @@ impl Supervisor {
 
     /// Ends a process and all that it has started. Its output is read meanwhile, so that its last answers count.
     async fn terminate(&mut self, child: &mut Child, run: &mut Run) {
+        // A command that handles SIGTERM may cut a reply or a stream short, and still answer with `done`. So only the
+        // answers that it has written before the signal can complete a call.
+        if self.origin.is_service() {
+            let written = child.output.write_position();
+            while child.output.is_open() && !child.output.has_read_to(written) {
+                let lines = child.output.read().await;
+                self.on_output(lines, run);
+            }
+            run.open.refuse_success();
+        }
+
         let terminated = async {
             child.process.terminate().await;
             sleep(DRAIN_TIMEOUT).await;
@@ -559,10 +579,13 @@ impl Supervisor {
                 for id in ids {
                     if let Some(stream) = run.open.stream(id) {
                         let name = self.runner.command().name();
-                        let shown = Excerpt(line);
-                        stream.cut(format!(
-                            "{name} wrote {shown}, which is no proper item ({why}): {ALONE}"
-                        ));
+                        let what = format!("which is no proper item ({why}): {ALONE}");
+                        // The line may be about other requests too, so only the log shows it.
+                        stream.cut(format!("{name} wrote a line {what}"));
+                        warn_limited(
+                            "garbled item",
+                            format_args!("{name} wrote {}, {what}", Excerpt(line)),
+                        );
                     }
                 }
                 false
@@ -633,7 +656,13 @@ impl Supervisor {
         let needs_answer = self.origin.is_service();
         for (id, outcome) in protocol::extract_answers(line, needs_answer) {
             let outcome = outcome.unwrap_or_else(|what| {
-                Outcome::Failed(format!("{name} answered {shown}: {what} ({why})"))
+                // The line may be about other requests too, so a caller does not get it.
+                let quoted = if self.origin.is_service() {
+                    "wrongly".into()
+                } else {
+                    shown.to_string()
+                };
+                Outcome::Failed(format!("{name} answered {quoted}: {what} ({why})"))
             });
             let was_open = run.open.settle(id, outcome);
             run.has_answered |= was_open;

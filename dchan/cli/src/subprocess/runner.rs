@@ -462,7 +462,7 @@ async fn write_job(stdin: Option<ChildStdin>, job: &[u8]) -> io::Error {
 }
 
 /// Waits until the limit has passed, and returns it. Never returns without a limit.
-async fn wait_for_limit(limit: Option<Duration>) -> Duration {
+pub(super) async fn wait_for_limit(limit: Option<Duration>) -> Duration {
     match limit {
         Some(limit) => {
             sleep(limit).await;

@@ -8,6 +8,7 @@ use tokio::time::timeout;
 use super::{
     answer_check::{Finding, find_in_output},
     output::{DRAIN_IDLE_TIMEOUT, ReadStdout, StdoutPipe},
+    runner::wait_for_limit,
 };
 use crate::{
     item_buffer::ItemWriter,
@@ -49,8 +50,8 @@ impl<'a> StdoutLines<'a> {
         self.has_answered
     }
 
-    /// Passes on the whole lines that are left when the command has ended. Processes that it has left behind may add to
-    /// them until they pause for [`DRAIN_IDLE_TIMEOUT`]. The wait for the caller is no such pause.
+    /// Passes on the whole lines that a failed command has left. A process that has escaped its termination may add to
+    /// them until it pauses for [`DRAIN_IDLE_TIMEOUT`]. The wait for the caller is no such pause.
     pub(super) async fn pass_on_rest(&mut self) -> Result<(), String> {
         while self.wait_for_caller().await {
             match timeout(DRAIN_IDLE_TIMEOUT, self.read()).await {
@@ -104,20 +105,23 @@ impl ReadStdout for StdoutLines<'_> {
         Ok(())
     }
 
-    /// A last line without a newline is an item only here, because that of a failed command may be incomplete.
+    /// Reads until every process that holds stdout has closed it, because any of them may write further items. A last
+    /// line without a newline is an item only here, because that of a failed command may be incomplete.
     async fn finish(&mut self, time_limit: Option<Duration>) -> Result<Bytes, String> {
-        match time_limit {
-            Some(limit) => timeout(limit, self.pass_on_rest())
-                .await
-                .map_err(|_| format!("has ended, but its output took longer than {limit:?}"))??,
-            None => self.pass_on_rest().await?,
+        let abandoned = self.items.closed();
+        tokio::select! {
+            biased;
+            () = abandoned => {}
+            read = self.read_to_end() => read?,
+            limit = wait_for_limit(time_limit) => {
+                return Err(format!("has ended, but its output took longer than {limit:?}"));
+            }
         }
 
         // The command's group is terminated only after a failure, and something in it may still write.
         if !self.items.is_open() {
             return Err("has ended, and its caller does not wait any more".into());
         }
-        self.pipe.discard_rest();
 
         let splitter = std::mem::replace(&mut self.splitter, LineSplitter::new(b'\n', self.limit));
         if let Some(line) = splitter.finish() {

@@ -100,6 +100,11 @@ impl Watchdog {
         }
     }
 
+    /// Whether the commands have been told to end, or are about to be.
+    pub(crate) fn is_ending_commands(&self) -> bool {
+        self.0.read().is_none()
+    }
+
     /// Starts a command with `spawn`, and tells the watchdog of its group. Returns `None`, and starts nothing, if the
     /// commands are being ended.
     pub(crate) fn watch<T>(

@@ -66,6 +66,11 @@ impl Call {
         self.process.stderr()
     }
 
+    #[track_caller]
+    pub(crate) fn exit_code(mut self) -> i32 {
+        self.process.wait().code().unwrap()
+    }
+
     /// Waits until a stream has ended with that code. Returns its items and the error.
     #[track_caller]
     pub(crate) fn is_cut(mut self, code: i32) -> (String, String) {

@@ -204,6 +204,54 @@ fn a_server_that_stops_lets_a_stream_finish_and_cuts_an_endless_one() {
 }
 
 #[test]
+fn a_command_that_succeeds_when_it_is_terminated_has_not_answered() {
+    let prelude = r#"read -r line; id=${line#*\"id\":\"}; id=${id%%\"*}"#;
+    let done = r#"{\"id\":\"$id\",\"outcome\":\"done\"}"#;
+    let script =
+        format!("{prelude}; trap 'echo \"{done}\"; exit 0' TERM; touch running; sleep 300 & wait");
+
+    for options in [&[][..], &["--stream"], &["--keep-running"], &["--stream", "--keep-running"]] {
+        let cluster = Cluster::start();
+        let mut server = serve(&cluster, options, &["sh", "-c", &script]);
+        let kind = if options.contains(&"--stream") {
+            "--stream"
+        } else {
+            "--json"
+        };
+        let call = call(&cluster, &[kind, "--within", "1h"], b"1\n");
+        until("the command runs", || cluster.path("running").exists());
+
+        server.signal("-TERM");
+        until("it says what it waits for", || server.stderr().contains("the end of 1 call"));
+        server.signal("-TERM");
+        assert!(matches!(call.exit_code(), 5 | 7), "{options:?}");
+        server.wait();
+    }
+}
+
+#[test]
+fn a_resident_command_that_is_terminated_for_a_mistake_completes_no_stream() {
+    let cluster = Cluster::start();
+    let script = r#"read -r line; id=${line#*\"id\":\"}; id=${id%%\"*}
+        trap 'echo; echo "{\"id\":\"$id\",\"outcome\":\"done\"}"; exit 0' TERM
+        echo 'a secret' >&2; head -c 68000000 /dev/zero; sleep 300 & wait"#;
+    let server = serve(&cluster, &["--stream", "--keep-running"], &["sh", "-c", script]);
+
+    let said = call(&cluster, &["--stream"], b"x").fails(5);
+    assert!(said.contains("a line of more than") && said.contains("or another one"), "{said}");
+    assert!(!said.contains("a secret"), "{said}");
+    assert!(server.stderr().contains("a secret"), "{}", server.stderr());
+}
+
+#[test]
+fn a_stream_goes_on_while_a_process_that_was_left_behind_holds_its_stdout() {
+    let cluster = Cluster::start();
+    // The pause is longer than the one after which a plain call has its reply.
+    let _server = serve_script(&cluster, &["--stream"], "echo first; (sleep 2; echo second) &");
+    call(&cluster, &["--stream"], b"x").answers(b"first\nsecond\n");
+}
+
+#[test]
 fn a_killed_server_cuts_its_stream() {
     let cluster = Cluster::start();
     let server = serve(&cluster, &["--stream"], &["sh", "-c", ONE_ITEM]);
