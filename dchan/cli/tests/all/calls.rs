@@ -73,7 +73,7 @@ impl Call {
 
     /// Waits until a stream has ended with that code. Returns its items and the error.
     #[track_caller]
-    pub(crate) fn is_cut(mut self, code: i32) -> (String, String) {
+    pub(crate) fn ends_early(mut self, code: i32) -> (String, String) {
         self.process.ends_with(code);
         (fs::read_to_string(&self.answer).unwrap(), self.process.stderr())
     }

@@ -133,7 +133,7 @@ fn a_command_that_fails_cuts_its_stream_after_its_whole_lines() {
     let script = "seq 5000; printf half; echo 'no more' >&2; exit 3";
     let server = serve_script(&cluster, &["--stream"], script);
 
-    let (items, said) = call(&cluster, &["--stream"], b"x").is_cut(5);
+    let (items, said) = call(&cluster, &["--stream"], b"x").ends_early(5);
     assert!(items.lines().eq((1..=5000).map(|number| number.to_string())), "{items}");
     assert!(said.contains("is cut after") && said.ends_with("exit status 3: no more\n"), "{said}");
     assert!(server.stderr().contains("a call has failed: sh ended"), "{}", server.stderr());
@@ -145,7 +145,7 @@ fn a_command_that_was_meant_to_keep_running_ends_its_server() {
     let script = r#"echo '{"id": null, "outcome": "done"}'"#;
     let mut server = serve(&cluster, &["--stream"], &["sh", "-c", script]);
 
-    let (_, said) = call(&cluster, &["--stream"], b"x").is_cut(5);
+    let (_, said) = call(&cluster, &["--stream"], b"x").ends_early(5);
     assert!(said.contains("--keep-running"), "{said}");
     server.ends_with(2);
 }
@@ -177,7 +177,7 @@ fn a_late_item_cuts_the_stream_and_ends_the_command() {
     let cluster = Cluster::start();
     let _server = serve(&cluster, &["--stream"], &["sh", "-c", ONE_ITEM]);
 
-    let (items, said) = call(&cluster, &["--stream", "--item-within", "4s"], b"x").is_cut(7);
+    let (items, said) = call(&cluster, &["--stream", "--item-within", "4s"], b"x").ends_early(7);
     assert_eq!(items, "one\n");
     assert!(said.contains("cut after 1 item") && said.contains("4s"), "{said}");
     has_ended(&process_that_runs(&cluster));
