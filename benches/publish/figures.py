@@ -41,7 +41,8 @@ TAIL_LIMIT_MS = 50
 
 CHANNEL_PEERS = ["tonic-item", "tonic-batch", "zmq", "nats"]
 SIZES = {16: "16 bytes", 1024: "1 KiB", 65536: "64 KiB"}
-STREAM_PEERS = ["tonic-task", "tonic-iterator", "grpc-wide"]
+TONIC_STREAMS = ["tonic-task", "tonic-iterator"]
+STREAM_PEERS = [*TONIC_STREAMS, "grpc-wide"]
 # How many nodes take turns.
 SENDER_COUNTS = [1, 10, 50]
 # The systems for publish and subscribe, and the hops that a message takes in each.

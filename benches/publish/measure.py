@@ -14,6 +14,7 @@ from figures import (
     SUBJECT_HOPS,
     SYNCING,
     TAIL_LIMIT_MS,
+    TONIC_STREAMS,
     USUAL_RATE,
 )
 from programs import CHANNELS, DURABLE, SLOW_FSYNC, SLOW_NETWORK, SUBJECTS, run
@@ -137,10 +138,11 @@ def streams(effort: Effort) -> dict[str, dict[str, dict[str, list[float]]]]:
         if min(micros) < 2 * HOP_DELAY_US:
             sys.exit(f"{system} takes {min(micros):.0f} µs for a stream, so a hop is not delayed")
 
+    beside = channel_figures(effort, "beside-streams", ",".join(["grpc", *TONIC_STREAMS]))
     return {
         "loopback": only(channel_figures(effort, "streams", systems), "p50_us", "messages_per_s"),
         "delayed": only(delayed, "p50_us", "messages_per_s"),
-        "beside": only(channel_figures(effort, "beside-streams", systems), "p99_us", "sender_peak", "receiver_peak"),
+        "beside": only(beside, "p99_us", "sender_peak", "receiver_peak"),
     }
 
 
@@ -247,7 +249,7 @@ PARTS = {
     "throughput": Part(throughput, ("NATS", "ZeroMQ", "tonic", "quinn"), features=CHANNEL_FEATURES),
     "round-trips": Part(round_trips, ("NATS", "ZeroMQ", "tonic", "quinn"), features=CHANNEL_FEATURES),
     "calls": Part(calls, ("NATS", "tonic", "tarpc"), features=CHANNEL_FEATURES),
-    "streams": Part(streams, ("tonic",), features=("nats",)),
+    "streams": Part(streams, ("tonic",), Effort(secs=0.3), features=("nats",)),
     "mounted": Part(mounted, ("tonic",), features=("nats",)),
     # The first half second of the turns is not counted.
     "senders": Part(senders, ("NATS",), Effort(secs=1.5), features=("nats",)),

@@ -16,6 +16,7 @@ from figures import (
     STREAM_PEERS,
     SUBJECT_HOPS,
     TAIL_LIMIT_MS,
+    TONIC_STREAMS,
     USUAL_RATE,
     WORKLOADS,
     by_rate,
@@ -224,7 +225,7 @@ def beside_streams(figures: dict[str, dict[str, list[float]]]) -> str:
         ends = [figures[f"{end}_peak_mib 16 {case}"][system] for end in ["sender", "receiver"]]
         return [caller + server for caller, server in zip(*ends, strict=True)]
 
-    systems = ["grpc", *STREAM_PEERS]
+    systems = ["grpc", *TONIC_STREAMS]
     idle = f"{IDLE_STREAMS} idle"
     cases = {"alone": "alone", "one unread": "beside one that is not read", idle: f"beside {IDLE_STREAMS:,} idle ones"}
     rows = [[f"p99 {title}, µs", *(spread(figures[f"p99_us 16 {case}"][system]) for system in systems)] for case, title in cases.items()]
