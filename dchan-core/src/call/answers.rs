@@ -138,6 +138,7 @@ fn deliver_frame<'a>(
         let message = without_headers(flags, message);
         match read_head(message, announced_type.map(Arc::as_ref)) {
             Some((id, Status::Item { number })) => items.add(id, number, message),
+            Some((id, Status::Bundle { first })) => items.add_bundle(id, first, message),
             Some((id, status)) => {
                 // The end of a stream must not overtake its items.
                 items.flush();

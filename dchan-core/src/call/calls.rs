@@ -239,7 +239,7 @@ impl Calls {
                 None => self.streams.orphans.cancel(self, Orphan { node: from, server, id }),
             },
             // Items are many, and go straight to their inlets.
-            Status::Item { .. } => {}
+            Status::Item { .. } | Status::Bundle { .. } => {}
             Status::Credit { limit } => {
                 if let Some(outlet) = self.streams.outlet((from, id)) {
                     outlet.on_credit(limit);
@@ -291,6 +291,11 @@ impl Calls {
         };
         let response = Response::<()> { id, status, body: None };
         router.assign(&mut Outgoing::new(response, Flags::default(), None)) != Err(Unassigned::Full)
+    }
+
+    /// Puts the items that streams have gathered into their lanes, in case the task for that is stuck on a blocked thread.
+    pub(crate) fn send_bundles(self: &Arc<Self>) {
+        self.streams.bundles.send_all(self);
     }
 
     /// Writes the notifications for a process to its connection, without waiting for this task to yield.

@@ -127,6 +127,8 @@ pub(super) enum Status {
     /// The caller of a stream has read items. The server that receives this may send items until their total cost has
     /// reached `limit`.
     Credit { limit: u64 },
+    /// Several items of a stream are in the body, from the number `first` on.
+    Bundle { first: u64 },
 }
 
 /// A [`Status`] on the wire: its code, and two numbers that are 0 unless the status has them.
@@ -154,6 +156,7 @@ impl Status {
             Self::Unread { within } => (13, within.as_secs(), within.subsec_nanos().into()),
             Self::Interrupted => (14, 0, 0),
             Self::Credit { limit } => (15, limit, 0),
+            Self::Bundle { first } => (16, first, 0),
         }
     }
 
@@ -176,6 +179,7 @@ impl Status {
             13 => Self::Unread { within: duration_of(first, second)? },
             14 => Self::Interrupted,
             15 => Self::Credit { limit: first },
+            16 => Self::Bundle { first },
             _ => return None,
         })
     }
@@ -309,7 +313,7 @@ mod tests {
     fn each_code_is_the_code_of_its_status() {
         let statuses: Vec<_> =
             (0..=u8::MAX).filter_map(|code| Status::decode((code, 5, 6))).collect();
-        assert_eq!(statuses.len(), 16);
+        assert_eq!(statuses.len(), 17);
         for (code, status) in (0..).zip(statuses) {
             assert_eq!(status.encode().0, code);
             assert_eq!(Status::decode(status.encode()), Some(status));

@@ -16,6 +16,14 @@ pub fn stream_items(data: &[u8]) {
             continue;
         }
 
+        if count == 7 {
+            let first = input.near(caller.due());
+            let len = input.byte().into();
+            // A refused bundle changes nothing, so the input can go on.
+            caller.receive_bundle(first, input.bytes(len));
+            continue;
+        }
+
         let mut items = Vec::new();
         for due in caller.due()..caller.due() + count {
             items.push((input.near(due), usize::from(input.byte()).pow(2) / 2));

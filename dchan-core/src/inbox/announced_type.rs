@@ -123,8 +123,8 @@ impl AnnouncedTypes {
 
         // A type whose number is out of turn is not kept. Its schema stays empty, so that no message can be read by it.
         let is_kept = self.known.get(index).is_some_and(|known| Arc::ptr_eq(known, &current));
-        if is_kept && let DescribedBy::Schema(schema) = &current.described {
-            schema.extend(&announced.update, MAX_TOTAL_SCHEMA_BYTES);
+        if is_kept {
+            current.extend(&announced.update);
         }
         self.current = Some(current);
     }
@@ -139,6 +139,18 @@ impl AnnouncedType {
     /// Creates the type of messages that each begin with their own schema.
     pub(crate) fn in_messages(from: NodeId) -> Self {
         Self { from, described: DescribedBy::Message(LastType::default()) }
+    }
+
+    /// Creates a type that belongs to no lane. Its schema is empty until it is [extended](Self::extend).
+    pub(crate) fn without_lane(from: NodeId) -> Self {
+        Self { from, described: DescribedBy::Schema(SchemaType::default()) }
+    }
+
+    /// Adds further entries to the schema.
+    pub(crate) fn extend(&self, update: &[u8]) {
+        if let DescribedBy::Schema(schema) = &self.described {
+            schema.extend(update, MAX_TOTAL_SCHEMA_BYTES);
+        }
     }
 
     /// Creates the type of messages that their sender cannot describe.

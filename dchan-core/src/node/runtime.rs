@@ -69,8 +69,12 @@ impl Inner {
 /// Sends what waits in the outboxes of all connections. It is called from another thread while a thread of the runtime
 /// is blocked, because the writer of a connection may be stuck on the blocked thread.
 fn drive_writers(inner: &Weak<Inner>) {
-    let peers = inner.upgrade().map(|inner| inner.peers.all()).unwrap_or_default();
-    for peer in &peers {
+    let Some(inner) = inner.upgrade() else {
+        return;
+    };
+
+    inner.calls.send_bundles();
+    for peer in &inner.peers.all() {
         if let Some(outbox) = peer.outbox() {
             outbox.send_waiting();
         }

@@ -133,6 +133,16 @@ pub(super) fn encode_for_all(
     }
 }
 
+/// Calls `encode`, which writes a value somewhere else than into a lane, and returns its shape. Returns `None` if that
+/// fails, or if the value has [a private sender](on_private_sender), which only a lane can keep alive.
+#[inline]
+pub(crate) fn encode_ahead(encode: impl FnOnce() -> Result<u64, EncodeError>) -> Option<u64> {
+    let _encoding = EncodingGuard::begin(Purpose::Inspecting);
+    HAS_PRIVATE_SENDER.set(false);
+    let shape = encode().ok()?;
+    if HAS_PRIVATE_SENDER.get() { None } else { Some(shape) }
+}
+
 /// Appends a value to a lane, preceded by its schema, and written with names if its type needs them. Returns the
 /// [objects](Encoded::passed) in it.
 #[cold]
@@ -188,7 +198,7 @@ fn encode_behind_schema(
 /// Returns how much of a type's schema a receiver must know to decode a value of this shape. Extends the schema by the
 /// value if the shape is new.
 #[cold]
-pub(super) fn log_len_for(value: &dyn Encodable, shape: u64) -> Result<usize, EncodeError> {
+pub(crate) fn log_len_for(value: &dyn Encodable, shape: u64) -> Result<usize, EncodeError> {
     let _encoding = EncodingGuard::begin(Purpose::Inspecting);
     SentSchema::of(value.sent_type()).log_len_for(value, shape)
 }

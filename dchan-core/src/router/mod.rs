@@ -112,7 +112,7 @@ pub(crate) use self::{
     choice::Choice,
     coordinator::{PlaceForOne, Router, follow_round_trips},
     dead_letter::Policy,
-    encode::{is_encoding, is_sending, on_private_sender, pass},
+    encode::{encode_ahead, is_encoding, is_sending, log_len_for, on_private_sender, pass},
     fate::AttemptRules,
     local::LocalLane,
     losses::Losses,

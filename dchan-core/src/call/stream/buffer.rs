@@ -5,15 +5,18 @@ use std::{collections::VecDeque, sync::Arc};
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 
-use super::credit::{Account, cost_of};
+use super::{
+    bundle::{Bundle, MAX_BUNDLED_SCHEMA_BYTES},
+    credit::{Account, cost_of},
+};
 use crate::{
-    Namespace,
+    Namespace, NodeId,
     call::{
         answer::{Answer, decode_response},
         envelope::{EncodedResponse, Status},
     },
-    channel::HostNode,
-    inbox::AnnouncedType,
+    channel::{self, HostNode},
+    inbox::{AnnouncedType, log_difference},
 };
 
 /// Smaller items are copied out of their frame. Otherwise each could keep a whole frame of other streams in memory.
@@ -21,18 +24,22 @@ const MIN_SHARED_BYTES: usize = 16 * 1024;
 /// No item is added to a [`Chunk::Packed`] of this size, so that memory is freed as the items are read.
 const MAX_PACKED_BYTES: usize = 32 * 1024;
 /// The size of the length in front of a packed item.
-const LENGTH_BYTES: usize = size_of::<u16>();
+pub(super) const LENGTH_BYTES: usize = size_of::<u16>();
 
 /// The unread items of a stream, oldest first.
 #[derive(Default)]
 pub(super) struct Buffer {
     chunks: VecDeque<Chunk>,
+    /// The size of the schema that all bundles so far have brought. It costs no credit, and so has a limit of its own.
+    schema_len: usize,
 }
 
 /// Consecutive items, which the reader takes at once. None is empty while it is in a [`Buffer`].
 pub(super) enum Chunk {
     /// Small responses of one type, each behind its length. `at` is the position of the next.
     Packed { bytes: Vec<u8>, at: usize, announced_type: Option<Arc<AnnouncedType>> },
+    /// A bundle of the node `from`. `at` is the position of its next item.
+    Bundled { bundle: Bundle, at: usize, from: NodeId },
     /// A large item, or one from this process. `None` once it is read.
     Single { item: Option<Answer>, len: u64 },
 }
@@ -59,6 +66,32 @@ impl Buffer {
             }
             self.push_encoded(item.message, items.len() - index, frame, announced_type);
         }
+        true
+    }
+
+    /// Counts the items of a bundle of the node `from` against `account`, and adds them. Returns `false` and adds none if
+    /// any is not due, or if the bundle is malformed.
+    pub(super) fn admit_bundle(
+        &mut self,
+        account: &mut Account,
+        from: NodeId,
+        first: u64,
+        bundle: Bundle,
+    ) -> bool {
+        let schema_len = self.schema_len + bundle.schema_update.len();
+        if first != account.count()
+            || bundle.items.is_empty()
+            || schema_len > MAX_BUNDLED_SCHEMA_BYTES
+        {
+            return false;
+        }
+        let Some(with_items) = admit_packed(*account, &bundle.items) else {
+            return false;
+        };
+
+        *account = with_items;
+        self.schema_len = schema_len;
+        self.chunks.push_back(Chunk::Bundled { bundle, at: 0, from });
         true
     }
 
@@ -115,6 +148,36 @@ impl Buffer {
     }
 }
 
+/// Returns `account` with these packed items counted. `None` if one has no credit, or is cut off.
+fn admit_packed(mut account: Account, mut packed: &[u8]) -> Option<Account> {
+    while !packed.is_empty() {
+        let (len, rest) = packed.split_first_chunk()?;
+        let len = u16::from_le_bytes(*len);
+        packed = rest.get(usize::from(len)..)?;
+        if !account.admit(account.count(), len.into()) {
+            return None;
+        }
+    }
+    Some(account)
+}
+
+/// Decodes an item of a bundle, as [`Answer::read`] does an answer.
+#[inline]
+fn decode_bundled<T: DeserializeOwned + 'static>(
+    encoded: &[u8],
+    item_type: &AnnouncedType,
+    service: &Namespace,
+    host: &Arc<dyn HostNode>,
+) -> Option<T> {
+    let mut item = None;
+    if item_type.fits() {
+        channel::decode(&mut item, encoded, host);
+    } else if let Err(why) = channel::decode_by(host, || item_type.decode(&mut item, encoded)) {
+        log_difference(service, item_type.sending_node(), &why);
+    }
+    item
+}
+
 #[inline]
 fn pack(bytes: &mut Vec<u8>, message: &[u8]) {
     const { assert!(MIN_SHARED_BYTES <= u16::MAX as usize) };
@@ -139,15 +202,18 @@ impl Chunk {
     pub(super) fn is_empty(&self) -> bool {
         match self {
             Self::Packed { bytes, at, .. } => *at == bytes.len(),
+            Self::Bundled { bundle, at, .. } => *at == bundle.items.len(),
             Self::Single { item, .. } => item.is_none(),
         }
     }
 
     /// Removes the next item of a chunk that is not empty, and returns it with its cost. The item is `None` if it has
-    /// another type. `service` and `host` are as for [`Answer::read`].
+    /// another type. `bundled_type` is what the stream's earlier bundles have told of its items. `service` and `host` are
+    /// as for [`Answer::read`].
     #[inline]
     pub(super) fn take<T: DeserializeOwned + 'static>(
         &mut self,
+        bundled_type: &mut Option<Box<AnnouncedType>>,
         service: &Namespace,
         host: &Arc<dyn HostNode>,
     ) -> (Option<T>, u64) {
@@ -156,6 +222,15 @@ impl Chunk {
                 let message = unpack(bytes, at);
                 let item = decode_response(message, announced_type.as_deref(), service, host);
                 (item, cost_of(message.len() as u64))
+            }
+            Self::Bundled { bundle, at, from } => {
+                let item_type = bundled_type
+                    .get_or_insert_with(|| Box::new(AnnouncedType::without_lane(*from)));
+                if *at == 0 {
+                    item_type.extend(&bundle.schema_update);
+                }
+                let encoded = unpack(&bundle.items, at);
+                (decode_bundled(encoded, item_type, service, host), cost_of(encoded.len() as u64))
             }
             Self::Single { item, len } => {
                 (item.take().and_then(|item| item.read(service, host)), cost_of(*len))

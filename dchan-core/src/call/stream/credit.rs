@@ -23,7 +23,7 @@ pub(super) fn cost_of(len: u64) -> u64 {
 }
 
 /// Counts the items of a stream against its credit. The server and the caller each keep one.
-#[derive(Debug)]
+#[derive(Clone, Copy, Debug)]
 pub(super) struct Account {
     count: u64,
     spent: u64,

@@ -6,9 +6,13 @@ use bytes::Bytes;
 
 use super::{
     buffer::{Buffer, Chunk, EncodedItem, unpack},
+    bundle::Bundle,
     credit::{Account, Grants, cost_of},
 };
-use crate::call::{answer::Answer, envelope::read_head};
+use crate::{
+    NodeId,
+    call::{answer::Answer, envelope::read_head},
+};
 
 /// The credit and the buffer of a stream. It panics unless the reader gets exactly the admitted items, in order, and the
 /// unread ones exceed the buffer by one item at most.
@@ -62,11 +66,35 @@ impl CheckedCaller {
 
         for (due, item) in (first..self.account.count()).zip(&items) {
             assert_eq!(item.number, due);
-            let held: u64 = self.unread.iter().map(|message| cost_of(message.len() as u64)).sum();
-            assert!(held < self.size, "an item is admitted to a full buffer");
-            self.unread.push_back(frame.slice_ref(item.message));
+            self.expect(frame.slice_ref(item.message));
         }
         is_unbroken
+    }
+
+    /// Receives a bundle with any bytes as its items. Returns whether it was admitted.
+    pub(crate) fn receive_bundle(&mut self, first: u64, items: &[u8]) -> bool {
+        let due = self.due();
+        let items = Bytes::copy_from_slice(items);
+        let bundle = Bundle { schema_update: Bytes::new(), items: items.clone() };
+        if !self.buffer.admit_bundle(&mut self.account, NodeId(1), first, bundle) {
+            assert_eq!(self.due(), due, "a part of a bundle is counted");
+            return false;
+        }
+
+        assert_eq!(first, due);
+        let mut at = 0;
+        for _ in due..self.due() {
+            self.expect(items.slice_ref(unpack(&items, &mut at)));
+        }
+        assert_eq!(at, items.len());
+        true
+    }
+
+    /// Records an item that was admitted.
+    fn expect(&mut self, message: Bytes) {
+        let held: u64 = self.unread.iter().map(|message| cost_of(message.len() as u64)).sum();
+        assert!(held < self.size, "an item is admitted to a full buffer");
+        self.unread.push_back(message);
     }
 
     pub(crate) fn read_chunk(&mut self) {
@@ -74,6 +102,11 @@ impl CheckedCaller {
             Some(Chunk::Packed { bytes, mut at, .. }) => {
                 while at < bytes.len() {
                     self.read(unpack(&bytes, &mut at));
+                }
+            }
+            Some(Chunk::Bundled { bundle: Bundle { items, .. }, mut at, .. }) => {
+                while at < items.len() {
+                    self.read(unpack(&items, &mut at));
                 }
             }
             Some(Chunk::Single { item: Some(Answer::Remote(response)), .. }) => {

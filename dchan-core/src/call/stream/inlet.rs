@@ -17,11 +17,18 @@ use parking_lot::Mutex;
 
 use super::{
     buffer::{Buffer, Chunk, EncodedItem},
+    bundle::Bundle,
     credit::{Account, Grant},
 };
 use crate::{
     CallError, NodeId,
-    call::{Calls, answer::Answer, calls::Wait, envelope::Status},
+    call::{
+        Calls,
+        answer::Answer,
+        calls::Wait,
+        envelope::{Response, Status},
+    },
+    codec,
     inbox::AnnouncedType,
     lane::Target,
     link::on_messages_for_task,
@@ -352,6 +359,25 @@ impl<'a> ItemArrivals<'a> {
             self.id = id;
         }
         self.items.push(EncodedItem { number, message });
+    }
+
+    /// Passes on the response `message`, which has the items of the request `id` from the number `first` on.
+    pub(in crate::call) fn add_bundle(&mut self, id: u64, first: u64, message: &[u8]) {
+        self.flush();
+        on_messages_for_task(id, 1);
+        let Some(inlet) = self.calls.streams.inlet(id) else {
+            return;
+        };
+
+        // This copies the items, so that they do not keep their frame in memory.
+        let response: Option<Response<Bundle>> = match self.announced_type {
+            Some(announced_type) => announced_type.decode_answer(message).ok(),
+            None => codec::decode(message),
+        };
+        let bundle = response.and_then(|response| response.body);
+        inlet.on_items(self.from, id, |account, buffer| {
+            bundle.is_some_and(|bundle| buffer.admit_bundle(account, self.from, first, bundle))
+        });
     }
 
     /// Passes the items that were added to their inlet, or drops them if their caller has left.

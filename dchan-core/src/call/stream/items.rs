@@ -5,12 +5,17 @@ use std::{fmt, marker::PhantomData, sync::Arc, time::Duration};
 use serde::Serialize;
 use tokio::task::yield_now;
 
-use super::outlet::{ItemMessage, Outlet};
+use super::{
+    bundle::Appender,
+    outlet::{ItemMessage, Outlet},
+};
 use crate::{
     call::{
         answer::AnswerValue,
         envelope::{Response, Status},
     },
+    codec::{EncodeError, encode_shaped},
+    lane::Encodable,
     router::{Outgoing, must_yield},
     wire::Flags,
 };
@@ -147,6 +152,20 @@ impl<T: Serialize + Send + 'static> ItemMessage for Outgoing<Option<Response<T>>
             response.status = Status::Item { number };
         }
         self
+    }
+
+    fn value(&self) -> Option<&dyn Encodable> {
+        Some(self.value.as_ref()?.body.as_ref()?)
+    }
+
+    fn encode(&self, to: Appender<'_>) -> Result<u64, EncodeError> {
+        let Some(Response { body: Some(item), .. }) = &self.value else {
+            unreachable!("only a caller in this process takes the item");
+        };
+        match encode_shaped(item, to) {
+            Ok(((), shape)) => Ok(shape),
+            Err(why) => Err(why),
+        }
     }
 
     fn take_item(&mut self) -> Option<Box<dyn AnswerValue>> {

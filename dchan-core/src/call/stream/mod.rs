@@ -13,6 +13,7 @@
 //! ```
 
 mod buffer;
+mod bundle;
 mod client;
 mod credit;
 #[cfg(feature = "fuzzing")]

@@ -20,7 +20,13 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::{ItemError, credit::Account, inlet::Inlet, pace::Pace};
+use super::{
+    ItemError,
+    bundle::{Appender, MAX_BUNDLED_ITEM_BYTES, OpenBundle},
+    credit::Account,
+    inlet::Inlet,
+    pace::Pace,
+};
 use crate::{
     base::Erased,
     call::{
@@ -29,7 +35,7 @@ use crate::{
         envelope::Status,
     },
     codec::EncodeError,
-    lane::EncodeFault,
+    lane::{Encodable, EncodeFault},
     router::{LinePosition, Outgoing, Router, Unassigned, is_encoding},
     timers::in_runtime,
 };
@@ -38,6 +44,10 @@ use crate::{
 pub(super) trait ItemMessage: Send {
     /// Gives the item its number in the stream, and returns the message for a lane.
     fn numbered(&mut self, number: u64) -> &mut Outgoing;
+    /// The item, unless it was moved out.
+    fn value(&self) -> Option<&dyn Encodable>;
+    /// Encodes the item alone, and returns its shape.
+    fn encode(&self, to: Appender<'_>) -> Result<u64, EncodeError>;
     /// Moves the item out, for a caller in this process.
     fn take_item(&mut self) -> Option<Box<dyn AnswerValue>>;
 }
@@ -65,6 +75,10 @@ pub(in crate::call) struct Outlet {
 struct State {
     account: Account,
     pace: Pace,
+    /// The latest items, which are counted and not yet in the lane.
+    bundle: Option<OpenBundle>,
+    /// How many bytes of the items' schema were in bundles.
+    schema_sent: usize,
     /// Since when items have been waiting for credit, and the limit at that time.
     starved: Option<(Instant, u64)>,
 }
@@ -124,6 +138,8 @@ impl Outlet {
             state: Mutex::new(State {
                 account: Account::new(credit),
                 pace: Pace::new(),
+                bundle: None,
+                schema_sent: 0,
                 starved: None,
             }),
             limit: AtomicU64::new(credit),
@@ -218,7 +234,7 @@ impl Outlet {
 
         let number = state.account.count();
         let sent = match &self.path {
-            Path::Remote(router) => router.assign_counted(item.numbered(number), position),
+            Path::Remote(router) => self.send_remote(router, &mut state, item, position),
             Path::Local(inlet) => self.send_local(inlet, item, number),
             Path::None => Err(Unassigned::Closed),
         };
@@ -229,6 +245,7 @@ impl Outlet {
                 if let Path::Remote(router) = &self.path
                     && state.pace.on_item()
                 {
+                    self.send_bundle(&mut state);
                     drop(state);
                     router.send_waiting();
                 }
@@ -242,6 +259,72 @@ impl Outlet {
                 }
             }
         }
+    }
+
+    /// Adds an item to the bundle, or else puts it into the lane. Returns the size of its encoding.
+    #[inline]
+    fn send_remote(
+        &self,
+        router: &Router,
+        state: &mut State,
+        item: &mut dyn ItemMessage,
+        position: LinePosition,
+    ) -> Result<u64, Unassigned> {
+        let number = state.account.count();
+        if state.bundle.is_none() && state.pace.is_bursting() {
+            self.begin_bundle(router, state, item);
+        }
+
+        if let Some(bundle) = &mut state.bundle {
+            let added = bundle.add(item);
+            if added.is_none() {
+                state.pace.end_burst();
+            }
+            if (added.is_none() || bundle.is_full()) && !self.send_bundle(state) {
+                return Err(Unassigned::Closed);
+            }
+            if let Some(len) = added {
+                return Ok(len);
+            }
+        }
+
+        let len = router.assign_counted(item.numbered(number), position)?;
+        if len > MAX_BUNDLED_ITEM_BYTES as u64 {
+            // An attempt to bundle the next one would only encode it twice.
+            state.pace.end_burst();
+        }
+        Ok(len)
+    }
+
+    fn begin_bundle(&self, router: &Router, state: &mut State, item: &dyn ItemMessage) {
+        state.bundle = OpenBundle::begin(router, item, state.account.count());
+        if state.bundle.is_none() {
+            return state.pace.end_burst();
+        }
+        let calls = &self.answerer.calls;
+        calls.streams.bundles.add(calls, (self.caller.node, self.caller.id));
+    }
+
+    /// Puts the open bundle into the lane, if there is one. Ends the stream and returns `false` if its items are lost.
+    fn send_bundle(&self, state: &mut State) -> bool {
+        let (Some(bundle), Path::Remote(router)) = (state.bundle.take(), &self.path) else {
+            return true;
+        };
+        match bundle.send(router, self.caller.id, &mut state.schema_sent) {
+            Ok(()) => return true,
+            Err(Unassigned::Closed) => self.end_with(End::OVER),
+            Err(Unassigned::Full | Unassigned::Faulty) => self.end_with(End::LANE_LOST),
+        }
+        false
+    }
+
+    /// Sends the open bundle. Returns `false` if another task has the lock.
+    pub(super) fn try_send_bundle(&self) -> bool {
+        let Some(mut state) = self.state.try_lock() else {
+            return false;
+        };
+        self.send_bundle(&mut state);
+        true
     }
 
     /// Passes an item to a caller in this process, and returns the size of its encoding. The limits are the same as for
@@ -384,13 +467,16 @@ impl Outlet {
     /// Refuses all further items, because the handler has ended. Returns the number of items that were sent, or else the
     /// reason for which the stream has ended before.
     pub(super) fn finish(&self) -> Result<u64, End> {
+        // No item is being sent while this has the lock. Those that were accepted go ahead of any end.
+        let mut state = self.state.lock();
+        self.send_bundle(&mut state);
+
         let is_first = self.end.set(End::OVER).is_ok();
         self.ended.cancel();
 
         match self.end.get() {
             Some(end) if !is_first => Err(end.clone()),
-            // An item that another task is sending at this moment is counted, because that task has the lock.
-            _ => Ok(self.state.lock().account.count()),
+            _ => Ok(state.account.count()),
         }
     }
 

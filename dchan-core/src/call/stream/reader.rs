@@ -18,7 +18,9 @@ use super::{
     inlet::{Inlet, Next},
     item_timer::ItemTimer,
 };
-use crate::{CallError, Namespace, channel::HostNode, timers::enter_if_outside};
+use crate::{
+    CallError, Namespace, channel::HostNode, inbox::AnnouncedType, timers::enter_if_outside,
+};
 
 /// The future that makes the requests of a stream, and ends with the last one. Dropping it cancels the handler.
 pub(super) type Requesting = BoxFuture<'static, Result<(), CallError>>;
@@ -29,6 +31,8 @@ pub(super) struct Reader {
     progress: Progress,
     /// The items that are read next.
     chunk: Chunk,
+    /// The type of the items in bundles, from the first one on.
+    bundled_type: Option<Box<AnnouncedType>>,
     grants: Grants,
     timer: Option<ItemTimer>,
     /// The channel of the requests.
@@ -64,6 +68,7 @@ impl Reader {
             inlet,
             progress: Progress::Polled(requesting),
             chunk: Chunk::EMPTY,
+            bundled_type: None,
             grants: Grants::new(buffer),
             timer: item_within.map(ItemTimer::new),
             service,
@@ -95,7 +100,7 @@ impl Reader {
     /// Removes and decodes the item that [`poll_item`](Self::poll_item) has found.
     #[inline]
     pub(super) fn take<T: DeserializeOwned + 'static>(&mut self) -> Result<T, CallError> {
-        let (item, cost) = self.chunk.take(&self.service, &self.host);
+        let (item, cost) = self.chunk.take(&mut self.bundled_type, &self.service, &self.host);
         let Some(item) = item else {
             return Err(self.on_unreadable());
         };

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use parking_lot::Mutex;
 
-use super::{inlet::Inlet, orphans::Orphans, outlet::Outlet};
+use super::{bundle::OpenBundles, inlet::Inlet, orphans::Orphans, outlet::Outlet};
 use crate::{CallError, NodeId, call::running::CallKey};
 
 /// The inlets and outlets of a node.
@@ -14,6 +14,7 @@ pub(in crate::call) struct Streams {
     inlets: Mutex<BTreeMap<u64, Arc<Inlet>>>,
     /// The streams whose handlers run here.
     outlets: Mutex<BTreeMap<CallKey, Arc<Outlet>>>,
+    pub(in crate::call) bundles: OpenBundles,
     pub(in crate::call) orphans: Orphans,
 }
 

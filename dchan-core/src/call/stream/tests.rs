@@ -3,7 +3,9 @@
 use std::{future::pending, time::Duration};
 
 use dchan_test_support::until;
+use serde::Serialize;
 
+use super::bundle::{Bundle, MAX_BUNDLED_SCHEMA_BYTES};
 use crate::{
     CallError, ItemError, ItemStream, Items, Node, Server, StreamClient,
     call::{
@@ -37,6 +39,10 @@ impl Forged {
     }
 
     async fn respond(&self, status: Status, body: Option<u32>) {
+        self.respond_with(status, body).await;
+    }
+
+    async fn respond_with<T: Serialize + Send + 'static>(&self, status: Status, body: Option<T>) {
         let me = &self.caller.inner().shared.me;
         let response = Response { id: self.id, status, body };
         let calls = &self.host.inner().calls;
@@ -95,6 +101,25 @@ async fn items_beyond_the_credit_are_not_kept() {
     forged.expect_broken_after(4).await;
     forged.expect_no_handler().await;
     assert!(forged.client.call(()).await.is_ok());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_bundle_that_breaks_a_rule_ends_the_stream_before_it() {
+    const ITEM: [u8; 3] = [1, 0, 2];
+    let wrong_number = (3, 0, ITEM.to_vec());
+    let cut_off = (2, 0, ITEM[..2].to_vec());
+    let empty = (2, 0, Vec::new());
+    let beyond_credit = (2, 0, ITEM.repeat(31));
+    let large_schema = (2, MAX_BUNDLED_SCHEMA_BYTES + 1, ITEM.to_vec());
+
+    for (first, schema_len, items) in [wrong_number, cut_off, empty, beyond_credit, large_schema] {
+        let mut forged = Forged::open(1024).await;
+        forged.send(0..2).await;
+        let bundle = Bundle { schema_update: vec![0; schema_len].into(), items: items.into() };
+        forged.respond_with(Status::Bundle { first }, Some(bundle)).await;
+        forged.expect_broken_after(2).await;
+        forged.expect_no_handler().await;
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -7,15 +7,16 @@ use futures::{StreamExt, future::join_all};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::{
+    runtime::Builder,
     sync::oneshot,
     time::{Instant, sleep},
 };
 
 use super::{Count, all_is_over};
 use crate::{
-    ActivityKind, CallContext, CallError, Faults, ItemError, ItemStream, Items, Node, Sender,
-    Server, StreamClient,
-    node::tests::{Cluster, two},
+    ActivityKind, CallContext, CallError, Faults, ItemError, ItemStream, Items, MemoryNetwork,
+    Node, Sender, Server, StaticMembership, StreamClient,
+    node::tests::{Cluster, node, two},
 };
 
 pub(super) const SECOND: Duration = Duration::from_secs(1);
@@ -304,6 +305,126 @@ async fn items_that_are_written_with_names_keep_their_credit_in_step() {
         let stream = client::<(), Token>(caller, 1).await.call(()).buffer(300).await.unwrap();
         assert_eq!(read_all(stream).await, ((0..500).map(token).collect(), Ok(())));
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_burst_keeps_its_order_whatever_its_items_are_and_precedes_its_error() {
+    #[derive(Serialize)]
+    enum Sent {
+        Text(String),
+        Pair { left: u32, right: Option<u32> },
+        Reply(Sender<u32>),
+    }
+    /// Another order of variants and fields, so that the items need their schema.
+    #[derive(Deserialize)]
+    enum Read {
+        Reply(Sender<u32>),
+        Pair { right: Option<u64>, left: u64 },
+        Text(String),
+    }
+    const COUNT: u32 = 5050;
+
+    let (_network, a, b) = two().await;
+    let (sender, mut replies) = b.channel::<u32>();
+    let handler = move |(), items: Items<Sent>| {
+        let sender = sender.clone();
+        async move {
+            for number in 0..COUNT {
+                let item = match number % 100 {
+                    40 => Sent::Text("x".repeat(number as usize)),
+                    80 => Sent::Reply(sender.clone()),
+                    _ => Sent::Pair { left: number, right: (number > 3000).then_some(7) },
+                };
+                items.send(item).await.unwrap();
+            }
+            Err("no more")
+        }
+    };
+    let server = b.serve_stream("n", handler).await.unwrap();
+
+    let mut stream = client::<(), Read>(&a, 1).await.call(()).await.unwrap();
+    for number in 0..COUNT {
+        match stream.recv().await.unwrap().unwrap() {
+            Read::Text(text) => assert_eq!(text.len(), number as usize),
+            Read::Reply(sender) => sender.send(number).await.unwrap(),
+            Read::Pair { left, right } => {
+                assert_eq!((left, right), (number.into(), (number > 3000).then_some(7)))
+            }
+        }
+    }
+    assert!(matches!(stream.recv().await, Err(CallError::HandlerFailed { .. })));
+
+    server.close().await;
+    for number in (80..COUNT).step_by(100) {
+        assert_eq!(replies.recv().await, Ok(Some(number)));
+    }
+    assert_eq!(replies.recv().await, Ok(None));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_burst_is_whole_even_if_its_server_sends_only_small_messages() {
+    let Cluster { a, b, .. } =
+        &Cluster::start_with([|_| {}, |config| config.limits.message = 10_000, |_| {}]).await;
+    let _server = b.serve_stream("n", count_up).await.unwrap();
+
+    let stream = client::<u32, u32>(a, 1).await.call(8000).await.unwrap();
+    assert_eq!(read_all(stream).await, (below(8000), Ok(())));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_last_items_of_a_burst_arrive_while_their_sender_waits() {
+    let (_network, a, b) = two().await;
+    let handler = async |in_task: bool, items: Items<u32>| {
+        if in_task {
+            tokio::spawn(count_up(100, items));
+        } else {
+            count_up(100, items).await?;
+        }
+        pending::<Result<(), ItemError>>().await
+    };
+    let _server = b.serve_stream("n", handler).await.unwrap();
+
+    let client = client::<bool, u32>(&a, 1).await;
+    for in_task in [false, true] {
+        let mut stream = client.call(in_task).item_within(SECOND / 100).await.unwrap();
+        for number in 0..100 {
+            assert_eq!(stream.recv().await, Ok(Some(number)));
+        }
+    }
+}
+
+/// The nodes have a runtime each, or a task of the caller's could be stuck on the blocked thread too.
+#[test]
+fn the_last_items_of_a_burst_arrive_while_their_handler_blocks_its_thread() {
+    let runtime = || Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
+    let (here, there) = (runtime(), runtime());
+    let (network, list) = (MemoryNetwork::new(1), StaticMembership::new());
+    let a = here.block_on(node(&network, &list, "a:1"));
+    let b = there.block_on(node(&network, &list, "b:1"));
+
+    let (has_read, wait_until_read) = std::sync::mpsc::sync_channel::<()>(1);
+    let wait_until_read = Arc::new(Mutex::new(wait_until_read));
+    let handler = move |count: u32, items: Items<u32>| {
+        let wait_until_read = wait_until_read.clone();
+        async move {
+            count_up(count, items).await.unwrap();
+            wait_until_read.lock().recv_timeout(60 * SECOND)
+        }
+    };
+    let _server = there.block_on(b.serve_stream("n", handler).into_future()).unwrap();
+
+    here.block_on(async {
+        let client = client::<u32, u32>(&a, 1).await;
+        // The second stream finds its lane open, and so never has to wait.
+        for _ in 0..2 {
+            let mut stream = client.call(50).within(60 * SECOND).await.unwrap();
+            for number in 0..50 {
+                assert_eq!(stream.recv().await, Ok(Some(number)));
+            }
+            has_read.send(()).unwrap();
+            assert_eq!(stream.recv().await, Ok(None));
+        }
+    });
 }
 
 #[tokio::test(start_paused = true)]
