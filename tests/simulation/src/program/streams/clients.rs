@@ -5,7 +5,7 @@ use std::time::Duration;
 use dchan::{CallError, Headers, ItemStream, Pick, StreamClient};
 use tokio::time::{sleep, timeout};
 
-use super::{Request, record};
+use super::{BURST_LEN, Request, record};
 use crate::{
     history::{Event, Reader, Service, StreamEvent, StreamOptions},
     program::{
@@ -58,7 +58,7 @@ async fn rough_session<T: Message>(app: App) -> Option<()> {
 
     // The streams outlive their client.
     for _ in 0..fastrand::u8(1..8) {
-        let len = pick(&[0, 1, 3, 10, 30]);
+        let len = pick(&[0, 1, 3, 10, 10, 30, BURST_LEN]);
         let position = pick(&[0, fastrand::usize(..=len)]);
         let item_within = pick(&[None, Some(300), Some(300), Some(2000), Some(8000)]);
         let options = StreamOptions {
@@ -193,6 +193,7 @@ impl Caller {
     /// Returns the longest pause of a caller that has this number of items, in milliseconds.
     fn draw_pause(&self, count: usize) -> Option<u64> {
         match self.options.reader {
+            Reader::Slow if self.options.len == BURST_LEN => Some(50),
             Reader::Slow => Some(200),
             Reader::Pausing(position) if position == count => Some(LONGEST_PAUSE),
             Reader::Leaving(position) if position == count => chance(0.5).then_some(LONGEST_PAUSE),

@@ -11,6 +11,8 @@ use tokio::time::sleep;
 use super::App;
 use crate::history::{Event, StreamEvent};
 
+/// The handler of a stream of this length never pauses, so its small items fill several bundles.
+const BURST_LEN: usize = 100;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Copy, Serialize, Deserialize)]

@@ -8,7 +8,7 @@ use tokio::{
     time::{sleep, sleep_until},
 };
 
-use super::{Request, record};
+use super::{BURST_LEN, Request, record};
 use crate::{
     history::{Content, HandlerEnd, Service, StreamEvent, StreamServerOptions},
     program::{
@@ -105,6 +105,7 @@ impl Handler {
     async fn run(mut self, request: Request, items: Items<New>) -> Result<(), u64> {
         let mishap = self.draw_mishap(request);
         let gap = match self.service {
+            Service::Rough if request.len == BURST_LEN => 0,
             Service::Rough => pick(&[0, 0, 20, 200]),
             Service::Smooth => pick(&[0, 500, 1000]),
         };
