@@ -229,8 +229,7 @@ def beside_streams(figures: dict[str, dict[str, list[float]]]) -> str:
     idle = f"{IDLE_STREAMS} idle"
     cases = {"alone": "alone", "one unread": "beside one that is not read", idle: f"beside {IDLE_STREAMS:,} idle ones"}
     rows = [[f"p99 {title}, µs", *(spread(figures[f"p99_us 16 {case}"][system]) for system in systems)] for case, title in cases.items()]
-    for case in ["alone", "one unread"]:
-        rows.append([f"Peak memory {cases[case]}, MiB", *(spread(peaks(case, system)) for system in systems)])
+    rows.append(["Memory for the one that is not read, KiB", *(spread(kib_more("one unread", system)) for system in systems)])
 
     per_stream = [[kib / IDLE_STREAMS for kib in kib_more(idle, system)] for system in systems]
     rows.append(["Memory for each idle stream, KiB", *map(spread, per_stream)])
