@@ -124,6 +124,21 @@ impl Inlet {
         self.reader.wake();
     }
 
+    /// Forgets all responses to a request that has timed out before they were noticed, and accepts no more. The reader has
+    /// had none of its items, because it does not know their server yet.
+    pub(super) fn discard(&self) {
+        let mut state = self.state.lock();
+        state.request = None;
+        state.responder = None;
+        state.account = Account::new(state.account.limit());
+        self.is_exhausted.store(false, Relaxed);
+        let unread = (std::mem::take(&mut state.buffer), state.end.take());
+
+        // The values of a handler in this process are dropped without the lock.
+        drop(state);
+        drop(unread);
+    }
+
     /// Polls for the end of the open request. No item is accepted after it.
     pub(super) fn poll_end(&self, cx: &Context<'_>) -> Poll<End> {
         self.requester.register(cx.waker());

@@ -105,6 +105,10 @@ where
         if result.is_ok() {
             inlet.on_began(call.receipt.target());
             result = self.wait_for_end(&mut call, inlet).await;
+        } else if matches!(result, Err(CallError::TimedOut { .. } | CallError::ItemTimedOut { .. }))
+        {
+            // The error says that no handler has begun in time, so no item may precede it.
+            inlet.discard();
         }
         call.update_breaker(result.as_ref().err());
 

@@ -174,6 +174,22 @@ async fn within_limits_only_the_wait_for_a_handler() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn items_that_arrive_after_the_deadline_make_no_stream() {
+    let (network, a, b) = two().await;
+    let one_way = Duration::from_millis(50);
+    network.set_faults(Faults { delay: one_way..one_way, cut_every: 0 });
+    let _server = b.serve_stream("n", count_up).await.unwrap();
+
+    // The call is polled again only after both its deadline and its items.
+    let within = one_way * 3 / 2;
+    let mut call = client::<u32, u32>(&a, 1).await.call(3).within(within);
+    assert!(futures::poll!(&mut call).is_pending());
+    sleep(SECOND).await;
+    assert_eq!(call.await.unwrap_err(), CallError::TimedOut { within });
+    all_is_over(&[&a, &b]).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn dropping_a_stream_cancels_its_handler() {
     let (_network, a, b) = two().await;
     let count = Count::default();
