@@ -179,6 +179,14 @@ fn is_overdue(run: &Run<'_>, subscription: &Subscription, publish: &Publish) -> 
         return in_transit.end <= end && run.timeline.is_calm(in_transit);
     }
 
+    // Nothing reveals what a publisher has published out of the view, if its process ends before it is back.
+    if run
+        .timeline
+        .may_end_unseen(publish.process, subscription.process, run.plan.lease())
+    {
+        return false;
+    }
+
     // The run may end soon after it has restarted a node with a fault.
     let end = run.history.last().map(|entry| entry.at).unwrap_or_default();
     let publisher_end = run.timeline.ending(publish.process);

@@ -304,6 +304,23 @@ impl Timeline {
         self.outages(a, b).iter().any(|outage| meet(outage, &period))
     }
 
+    /// Whether a process was cut off from `observer` from at least `lease` before that has started, and until its own end.
+    /// The observer may then never have seen it in the view.
+    pub(super) fn may_end_unseen(
+        &self,
+        process: ProcessId,
+        observer: ProcessId,
+        lease: Duration,
+    ) -> bool {
+        let Some(started) = self.starts.get(&observer) else {
+            return false;
+        };
+        let outages = merged(self.outages(process.machine, observer.machine));
+        outages.iter().any(|outage| {
+            outage.start + lease <= *started && outage.contains(&self.end_of(process))
+        })
+    }
+
     /// Returns when a process has ended without being able to tell a peer, given the outages between the two.
     fn death_of(&self, process: ProcessId, outages: &[Period]) -> Option<Duration> {
         let (at, ending) = self.ending(process)?;
