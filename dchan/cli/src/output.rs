@@ -5,6 +5,7 @@ use std::{
     fs::File,
     io::{self, Write},
     path::{Path, PathBuf},
+    sync::OnceLock,
     time::Duration,
 };
 
@@ -229,12 +230,20 @@ fn write_file(to: &Path, message: &[u8]) -> io::Result<()> {
 }
 
 /// Returns stdout without the buffer of [`io::Stdout`], whose content would count as written when a later write fails.
-pub(crate) fn stdout() -> io::Result<File> {
+///
+/// Only the first success takes a file descriptor, so later writes work even if the process has run out of them.
+pub(crate) fn stdout() -> io::Result<&'static File> {
+    static STDOUT: OnceLock<File> = OnceLock::new();
+    if let Some(stdout) = STDOUT.get() {
+        return Ok(stdout);
+    }
+
     #[cfg(unix)]
     let duplicate = std::os::fd::AsFd::as_fd(&io::stdout()).try_clone_to_owned();
     #[cfg(windows)]
     let duplicate = std::os::windows::io::AsHandle::as_handle(&io::stdout()).try_clone_to_owned();
-    duplicate.map(File::from)
+    let file = File::from(duplicate?);
+    Ok(STDOUT.get_or_init(|| file))
 }
 
 /// Warns if stdout is a file that every user of the machine can read. The mode is left as it is, because it is the

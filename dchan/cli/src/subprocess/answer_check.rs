@@ -83,6 +83,10 @@ pub(super) struct CheckedStdout {
 impl CheckedStdout {
     /// Also returns the stdout for the command. It is a terminal if that of this process is one.
     pub(super) fn start(job: &[u8]) -> io::Result<(Self, Stdio)> {
+        // This takes the descriptor for the copying now, while a shortage only delays the command. Later it would fail
+        // the job.
+        stdout()?;
+
         let (ours, theirs) = if io::stdout().is_terminal() {
             pseudo_terminal::open_like_stdout()?
         } else {

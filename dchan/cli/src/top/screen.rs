@@ -39,7 +39,7 @@ const KEY_TIMEOUT: Duration = Duration::from_millis(50);
 pub(super) struct Screen {
     /// Never dropped, because its destructor panics if the terminal has closed. The destructor only shows the cursor, which
     /// [`Takeover`] does, too.
-    terminal: ManuallyDrop<Terminal<CrosstermBackend<BufWriter<Blocking<File>>>>>,
+    terminal: ManuallyDrop<Terminal<CrosstermBackend<BufWriter<Blocking<&'static File>>>>>,
     _takeover: Takeover,
 }
 
