@@ -87,7 +87,7 @@ pub(crate) enum Order {
 
 /// The application's handler of a server, with the way in which it answers: once, or with a stream.
 pub(crate) trait Handler<Req: Send + 'static>: Send + Sync + 'static {
-    const SERVES_STREAMS: bool;
+    fn serves_streams(&self) -> bool;
 
     /// Calls the handler for a request, and returns the future that runs it and answers the caller.
     fn begin(&self, request: Req, call: AcceptedCall<Req>) -> BoxFuture<'static, ()>;
@@ -107,19 +107,19 @@ pub(crate) struct AcceptedCall<Req: Send + 'static> {
     pub(super) credit: Option<u32>,
 }
 
-/// Accepts calls and runs their handlers.
-pub(crate) struct Serving<Req: Send + 'static, F> {
+/// Accepts calls and runs their handlers. The handler is boxed, so that all servers of a request type share this code.
+pub(crate) struct Serving<Req: Send + 'static> {
     pub(crate) worker: Worker<Request<Req>>,
-    pub(crate) handler: F,
+    pub(crate) handler: Box<dyn Handler<Req>>,
     pub(crate) calls: Arc<Calls>,
 }
 
-impl<Req: DeserializeOwned + Send + 'static, F: Handler<Req>> Serving<Req, F> {
+impl<Req: DeserializeOwned + Send + 'static> Serving<Req> {
     /// Spawns a task that serves the service `name` until the returned server is closed or dropped.
     pub(crate) fn start(self, name: &str, order: Order) -> Server {
         // Cancellations arrive at the receiver for answers.
         self.calls.listen();
-        let times = self.worker.answer_calls(F::SERVES_STREAMS);
+        let times = self.worker.answer_calls(self.handler.serves_streams());
 
         let closing = CancellationToken::new();
         let (ending, ended) = watch::channel(());
@@ -138,14 +138,16 @@ impl<Req: DeserializeOwned + Send + 'static, F: Handler<Req>> Serving<Req, F> {
     /// handled.
     async fn serve(self, closing: CancellationToken, times: Arc<CallTimes>, order: Order) {
         let Self { mut worker, handler, calls } = self;
+        let serves_streams = handler.serves_streams();
         let server = worker.id();
         let spawn_policy = Arc::new(SpawnPolicy::new());
         let shared = calls.peers.shared.clone();
         let turns = Turns::new(shared.clone(), order);
         let answerer = Arc::new(Answerer::new(calls.clone(), server, worker.namespace()));
         // The first item of a caller's first stream must not wait for its lane to open.
-        let _opening_lanes = F::SERVES_STREAMS.then(|| answerer.open_lanes_early(server));
-        let dispatcher = Arc::new(Dispatcher { server, handler, calls, answerer, times });
+        let _opening_lanes = serves_streams.then(|| answerer.open_lanes_early(server));
+        let dispatcher =
+            Arc::new(Dispatcher { server, handler, serves_streams, calls, answerer, times });
 
         let mut is_open = true;
         loop {
@@ -178,7 +180,7 @@ impl<Req: DeserializeOwned + Send + 'static, F: Handler<Req>> Serving<Req, F> {
 
             let invocation = if has_turns { turns.lock_invocation().await } else { None };
             // The handler of a stream may compute for long without ever having to wait.
-            let is_inline = !F::SERVES_STREAMS && !spawn_policy.should_spawn(arrived);
+            let is_inline = !serves_streams && !spawn_policy.should_spawn(arrived);
             let measured_by = if is_inline { Some(spawn_policy.clone()) } else { None };
             let Some(mut answering) = dispatcher.begin(job, arrived, arrived, measured_by) else {
                 continue;
@@ -195,28 +197,25 @@ impl<Req: DeserializeOwned + Send + 'static, F: Handler<Req>> Serving<Req, F> {
 }
 
 /// Runs the handler of a server for each request.
-struct Dispatcher<F> {
+struct Dispatcher<Req: Send + 'static> {
     server: ReceiverId,
-    handler: F,
+    handler: Box<dyn Handler<Req>>,
+    serves_streams: bool,
     calls: Arc<Calls>,
     answerer: Arc<Answerer>,
     times: Arc<CallTimes>,
 }
 
-impl<F> Dispatcher<F> {
+impl<Req: Send + 'static> Dispatcher<Req> {
     /// Calls the handler for a request, and returns the future that runs it and answers the caller. Returns `None` if
     /// the call is over. The timeout counts from `arrived`, and the duration of the handler from `began`.
-    fn begin<Req>(
+    fn begin(
         &self,
         job: Job<Request<Req>>,
         arrived: Instant,
         began: Instant,
         spawn_policy: Option<Arc<SpawnPolicy>>,
-    ) -> Option<BoxFuture<'static, ()>>
-    where
-        Req: Send + 'static,
-        F: Handler<Req>,
-    {
+    ) -> Option<BoxFuture<'static, ()>> {
         let from = job.from();
         let is_withdrawn = job.is_withdrawn();
         let (Request { caller, id, within, trace, is_to_all, credit, body }, mut job) =
@@ -240,8 +239,8 @@ impl<F> Dispatcher<F> {
         }
 
         // The deadline of a stream limits only the wait for its handler.
-        let to_completion = deadline.is_none() && !F::SERVES_STREAMS;
-        let deadline = deadline.filter(|_| !F::SERVES_STREAMS);
+        let to_completion = deadline.is_none() && !self.serves_streams;
+        let deadline = deadline.filter(|_| !self.serves_streams);
         let answerer = self.answerer.clone();
         let process = caller;
         let wait = match deadline {
@@ -251,7 +250,7 @@ impl<F> Dispatcher<F> {
         };
         let caller = Caller { node: from, process, id, wait };
 
-        if credit.is_some() != F::SERVES_STREAMS {
+        if credit.is_some() != self.serves_streams {
             self.times.add_failed();
             return Some(Box::pin(async move {
                 answerer
@@ -294,7 +293,9 @@ where
     F: Fn(Req) -> Fut + Send + Sync + 'static,
     Fut: Future<Output: Serialize + Send + 'static> + Send + 'static,
 {
-    const SERVES_STREAMS: bool = false;
+    fn serves_streams(&self) -> bool {
+        false
+    }
 
     fn begin(&self, request: Req, call: AcceptedCall<Req>) -> BoxFuture<'static, ()> {
         let AcceptedCall { mut job, context, span, handling, answerer, caller, is_to_all, .. } =

@@ -198,37 +198,28 @@ impl<Req, Resp> OpenClient<Req, Resp> {
 }
 
 impl<Req: DeserializeOwned + Send + 'static, F> OpenServer<Req, F> {
-    /// Opens a worker for the requests, and starts answering them.
     pub(super) fn open(self) -> Opening<Server>
     where
         F: Handler<Req>,
     {
-        self.node.inner().clone().opening(async move {
-            let channel = service(&self.name)?;
-            let open_worker = self.node.worker::<Request<Req>>(channel.as_str());
-            let worker = open_worker.at_once(self.at_once).await?;
-
-            let calls = self.node.inner().calls.clone();
-            Ok(Serving { worker, handler: self.handler, calls }.start(&self.name, self.order))
-        })
+        let Self { node, name, handler, at_once, order, request } = self;
+        let handler: Box<dyn Handler<Req>> = Box::new(handler);
+        open_server(OpenServer { node, name, handler, at_once, order, request })
     }
 }
 
-impl<Req: Serialize + Send + 'static, Resp: Send + 'static> OpenClient<Req, Resp> {
-    /// Opens a sender for the requests, and passes the client to `wrap`. Servers need not exist yet.
-    pub(super) fn open<C: Send + 'static>(self, wrap: fn(Client<Req, Resp>) -> C) -> Opening<C> {
-        self.node.inner().clone().opening(async move {
-            let channel = service(&self.name)?;
-            // A server of streams opens its lane of answers as soon as it learns of the sender.
-            let calls = self.node.inner().calls.clone();
-            calls.listen();
+/// Opens a worker for the requests, and starts answering them. This is not compiled for each handler.
+fn open_server<Req: DeserializeOwned + Send + 'static>(
+    options: OpenServer<Req, Box<dyn Handler<Req>>>,
+) -> Opening<Server> {
+    options.node.inner().clone().opening(async move {
+        let OpenServer { node, name, handler, at_once, order, .. } = options;
+        let channel = service(&name)?;
+        let worker = node.worker::<Request<Req>>(channel.as_str()).at_once(at_once).await?;
 
-            let mut open_sender = self.node.sender::<Request<Req>>(channel.as_str());
-            open_sender.options.choice = self.choice;
-            let sender = open_sender.await?;
-            Ok(wrap(Client::new(&self.name, sender, calls)))
-        })
-    }
+        let calls = node.inner().calls.clone();
+        Ok(Serving { worker, handler, calls }.start(&name, order))
+    })
 }
 
 impl<Req, F, Fut> IntoFuture for OpenServer<Req, F>
@@ -253,7 +244,18 @@ where
     type Output = Result<Client<Req, Resp>, OpenError>;
     type IntoFuture = Opening<Client<Req, Resp>>;
 
+    /// Opens a sender for the requests. Servers need not exist yet.
     fn into_future(self) -> Self::IntoFuture {
-        self.open(|client| client)
+        self.node.inner().clone().opening(async move {
+            let channel = service(&self.name)?;
+            // A server of streams opens its lane of answers as soon as it learns of the sender.
+            let calls = self.node.inner().calls.clone();
+            calls.listen();
+
+            let mut open_sender = self.node.sender::<Request<Req>>(channel.as_str());
+            open_sender.options.choice = self.choice;
+            let sender = open_sender.await?;
+            Ok(Client::new(&self.name, sender, calls))
+        })
     }
 }

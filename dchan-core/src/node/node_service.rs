@@ -214,8 +214,8 @@ impl Inner {
         let host = Arc::new(NodeGuard::that_lets_stop(self.clone()));
         let stopping = self.closing.child_token();
         let worker = Worker::<Request<Req>>::new(inbox, host, SERVICE_CONCURRENCY, None, stopping);
-        let server =
-            Serving { worker, handler, calls: self.calls.clone() }.start("node", Order::Invocation);
+        let server = Serving { worker, handler: Box::new(handler), calls: self.calls.clone() }
+            .start("node", Order::Invocation);
         self.node_services.lock().push(server);
         Ok(())
     }

@@ -4,7 +4,10 @@ use std::{fmt, future::IntoFuture, time::Duration};
 
 use serde::{Serialize, de::DeserializeOwned};
 
-use super::{Node, OpenClient, OpenServer, open::Opening};
+use super::{
+    Node, OpenClient, OpenServer,
+    open::{Opening, Typed},
+};
 use crate::{
     call::{Items, Server, StreamClient, StreamHandler},
     channel::OpenError,
@@ -174,6 +177,6 @@ where
     type IntoFuture = Opening<StreamClient<Req, T>>;
 
     fn into_future(self) -> Self::IntoFuture {
-        self.0.open(StreamClient::new)
+        Box::pin(Typed { opening: self.0.into_future(), add_type: Some(StreamClient::new) })
     }
 }

@@ -16,7 +16,7 @@ use super::{Items, outlet::Outlet, requesting::MAX_REASON_CHARS};
 use crate::{
     base::Erased,
     call::{
-        Calls,
+        CallContext, Calls,
         envelope::{Response, Status},
         handling::Handling,
         running::CallKey,
@@ -24,6 +24,7 @@ use crate::{
     },
     channel::losing_senders,
     router::Outgoing,
+    spans::OpenSpan,
     text::shortened,
     wire::Flags,
 };
@@ -56,7 +57,9 @@ where
     Fut: Future<Output = Result<(), E>> + Send + 'static,
     E: Display + 'static,
 {
-    const SERVES_STREAMS: bool = true;
+    fn serves_streams(&self) -> bool {
+        true
+    }
 
     fn begin(&self, request: Req, call: AcceptedCall<Req>) -> BoxFuture<'static, ()> {
         let AcceptedCall { mut job, context, span, handling, answerer, caller, credit, .. } = call;
@@ -71,7 +74,7 @@ where
 
         let items = Items::new(outlet);
         let called = context.enter(&span, || (self.handler)(request, items));
-        let handler = called.map(|future| context.run(span, future.map(describe)).boxed());
+        let handler = called.map(|future| run_in(context, span, future.map(describe).boxed()));
 
         let answering = async move {
             let last = stream.run(handling, handler, began).await;
@@ -91,6 +94,15 @@ where
         // A `Drop` in the handler's future may panic. The job then fails, and the server keeps running.
         Box::pin(AssertUnwindSafe(answering).catch_unwind().map(drop))
     }
+}
+
+/// Runs a handler in its context and its span. It is boxed already, so that this is not compiled for each one.
+fn run_in(
+    context: CallContext,
+    span: OpenSpan,
+    handler: BoxFuture<'static, Result<(), String>>,
+) -> RunningHandler {
+    context.run(span, handler).boxed()
 }
 
 /// Turns a handler's error into the text for its caller. The alternate form has the causes of an `anyhow::Error`.
