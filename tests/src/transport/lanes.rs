@@ -1,6 +1,7 @@
 //! Rules for lanes, as nodes use them.
 
 use dchan_core::{Frame, FrameBatch, FrameSink, FrameStream, LaneId, Limits, Received};
+use tokio::task::yield_now;
 
 use super::{
     TransportFixture,
@@ -66,6 +67,10 @@ async fn carry(
         while arrived.len() < frames.len() {
             let received = bounded("the next frame", stream.recv(&mut arrived)).await??;
             ensure!(received == Received::Frames, "the stream ended");
+
+            // Both ends may share this thread, and `recv` need not wait while it has frames. On a slow machine, the
+            // other end would read nothing from its socket for so long that it takes the connection for dead.
+            yield_now().await;
         }
         Outcome::Ok(())
     };
@@ -86,6 +91,9 @@ async fn send_all(sink: &mut Box<dyn FrameSink>, frames: &[Frame]) -> Outcome {
         while !batch.is_empty() {
             sink.send(&mut batch).await?;
         }
+
+        // `send` need not wait either, while the transport's buffers have room.
+        yield_now().await;
     }
 
     // The empty batch flushes the sink.
