@@ -9,16 +9,18 @@ use dchan_simulation::{
 
 // The seeds of the first two scenarios are chosen so that most goals of the coverage are reached by two of them. From 2000
 // on, plans have subjects and all kinds of leases.
-const MIXED_SEEDS: [u64; 18] = [
-    2000, 2003, 2006, 2007, 2009, 2015, 2026, 2030, 2038, 2039, 2045, 2048, 8_102_009, 8_102_013,
-    8_102_033, 8_102_081, 8_102_101, 8_102_164,
+const MIXED_SEEDS: [u64; 19] = [
+    2000, 2003, 2006, 2007, 2009, 2015, 2026, 2030, 2038, 2039, 2045, 2048, 6012, 8_102_009,
+    8_102_013, 8_102_033, 8_102_081, 8_102_101, 8_102_164,
 ];
-const REPLICATED_SEEDS: [u64; 15] =
-    [3006, 3018, 3021, 3023, 3026, 3030, 3031, 3032, 3033, 3037, 3042, 3044, 3045, 3046, 8_110_249];
+const REPLICATED_SEEDS: [u64; 16] = [
+    3006, 3018, 3021, 3023, 3026, 3030, 3031, 3032, 3033, 3037, 3042, 3044, 3045, 3046, 6012,
+    8_110_249,
+];
 const OPERATOR_SEEDS: Range<u64> = 10_000..10_008;
 const RESTORE_SEEDS: Range<u64> = 8..16;
 const MOVE_SEEDS: Range<u64> = 2001..2006;
-const STREAM_SEEDS: Range<u64> = 2000..2008;
+const STREAM_SEEDS: [u64; 9] = [2000, 2001, 2002, 2003, 2004, 2005, 2006, 2007, 6011];
 /// A change of the code changes what each seed does, so a rare goal of the coverage can take some of these as well.
 const SPARE_SEEDS: Range<u64> = 5000..5400;
 
