@@ -12,8 +12,7 @@ use tokio::{
 use super::{Count, order::LONG};
 use crate::{
     CallError, Client, Faults, ItemError, Items, MemoryNetwork, Node, Pick, Server,
-    StaticMembership, StreamClient,
-    node::tests::node,
+    StaticMembership, StreamClient, node::tests::node,
 };
 
 /// Within this time, clients must know of a change of the load.
