@@ -6,6 +6,10 @@ use crate::{Namespace, text::quoted};
 pub const ANY_PART: &str = "*";
 /// The last part of a pattern that stands for one or more parts.
 pub const ANY_REST: &str = ">";
+/// What the subject of an inbox begins with.
+pub(crate) const INBOX_PREFIX: &str = "inbox.";
+/// The number of hexadecimal digits that follow [`INBOX_PREFIX`].
+const INBOX_DIGITS: usize = 32;
 
 /// Returns why a name cannot be that of a topic.
 pub fn check_topic(name: &str) -> Result<(), String> {
@@ -63,6 +67,15 @@ pub fn intersection(one: &str, other: &str) -> Option<String> {
         }
     }
     Some(parts.join("."))
+}
+
+/// Returns whether a subject has the form of an inbox, which no wildcard matches.
+pub(crate) fn is_inbox(subject: &str) -> bool {
+    subject.strip_prefix(INBOX_PREFIX).is_some_and(is_inbox_id)
+}
+
+fn is_inbox_id(part: &str) -> bool {
+    part.len() == INBOX_DIGITS && part.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
 }
 
 pub(crate) fn has_wildcard(text: &str) -> bool {

@@ -2,7 +2,7 @@
 
 use std::{collections::HashMap, sync::Arc};
 
-use crate::pattern::{ANY_PART, ANY_REST, has_wildcard};
+use crate::pattern::{ANY_PART, ANY_REST, has_wildcard, is_inbox};
 
 /// A list for each pattern. The patterns must be valid.
 pub(super) struct Index<S> {
@@ -67,7 +67,10 @@ impl<S> Index<S> {
         if let Some(list) = self.exact.get(subject) {
             found.extend_from_slice(list);
         }
-        self.wildcards.find(Some(subject), found);
+        // A reply is only for the subscriber that has asked for it.
+        if !is_inbox(subject) {
+            self.wildcards.find(Some(subject), found);
+        }
     }
 }
 
