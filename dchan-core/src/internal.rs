@@ -10,7 +10,10 @@ pub use crate::{
         files, fs, owner, retry, secrets, suspend,
     },
     inline_polled::{InlinePolled, Schedule},
-    pattern::{ANY_PART, ANY_REST, check_pattern, check_subject, check_topic, intersection},
+    pattern::{
+        ANY_PART, ANY_REST, check_pattern, check_stored_pattern, check_subject, check_topic,
+        intersection,
+    },
     peers::PROXIED_TAG,
     text::{
         TextForm, counted, escape, escape_json, floor_grapheme_boundary, is_invisible, plural,

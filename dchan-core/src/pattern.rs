@@ -21,8 +21,25 @@ pub fn check_subject(subject: &str) -> Result<(), String> {
     check_name("subject", subject)
 }
 
-/// Returns why a pattern is invalid.
+/// Returns why a new subscription cannot have a pattern: it is invalid, or would miss what its author means.
 pub fn check_pattern(pattern: &str) -> Result<(), String> {
+    check_stored_pattern(pattern)?;
+    let Some(mistake) = likely_mistake(pattern) else {
+        return Ok(());
+    };
+
+    let spelling = respelled(pattern);
+    let expected = if check_stored_pattern(&spelling).is_ok() {
+        quoted(spelling)
+    } else {
+        "names between dots, `*` for one whole part, or a final `>` for one or more".into()
+    };
+    Err(format!("the pattern {} has {mistake}: expected {expected}", quoted(pattern)))
+}
+
+/// Returns why a pattern is invalid. The founders and their backups may have any pattern that passes, so this must never
+/// refuse more.
+pub fn check_stored_pattern(pattern: &str) -> Result<(), String> {
     check_parts("pattern", pattern)?;
 
     let mut parts = pattern.split('.').peekable();
@@ -74,12 +91,51 @@ pub(crate) fn is_inbox(subject: &str) -> bool {
     subject.strip_prefix(INBOX_PREFIX).is_some_and(is_inbox_id)
 }
 
+/// Returns whether a part can be the first or the second one of an inbox.
+pub(crate) fn is_part_of_inbox(part: &str) -> bool {
+    INBOX_PREFIX.strip_suffix('.') == Some(part) || is_inbox_id(part)
+}
+
 fn is_inbox_id(part: &str) -> bool {
     part.len() == INBOX_DIGITS && part.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
 }
 
 pub(crate) fn has_wildcard(text: &str) -> bool {
     text.contains(ANY_PART) || text.contains(ANY_REST)
+}
+
+/// Describes what a valid pattern takes literally, although its author hardly means it so.
+fn likely_mistake(pattern: &str) -> Option<&'static str> {
+    if has_mqtt_levels(pattern) {
+        Some("a wildcard of MQTT, but only dots separate the parts, also in what is published")
+    } else if pattern.split('.').any(|part| part == "+") {
+        Some("the part `+`, which is no wildcard")
+    } else if pattern.split('.').any(|part| part != part.trim()) {
+        Some("a space at an end of a part")
+    } else {
+        None
+    }
+}
+
+/// Returns whether a wildcard shows that the slashes of a pattern are meant to separate its parts.
+fn has_mqtt_levels(pattern: &str) -> bool {
+    pattern.contains("/+/") || pattern.contains("/#")
+}
+
+/// Returns a pattern without its [likely mistakes](likely_mistake). The result may be invalid.
+fn respelled(pattern: &str) -> String {
+    let dotted = if has_mqtt_levels(pattern) {
+        pattern.trim_matches('/').replace('/', ".")
+    } else {
+        pattern.into()
+    };
+
+    let parts = dotted.split('.').map(|part| match part.trim() {
+        "+" => ANY_PART,
+        "#" => ANY_REST,
+        name => name,
+    });
+    Vec::from_iter(parts).join(".")
 }
 
 /// Checks a subject or a topic. `kind` says in the error which of them the name is.

@@ -29,7 +29,10 @@ use axum::{
     },
     routing::{get, post},
 };
-use dchan::{Job, Node, RecvError, ReplicatedQueue, Subjects, subjects::Subscription};
+use dchan::{
+    Job, Node, RecvError, ReplicatedQueue, Subjects,
+    subjects::{Subscription, literal_part},
+};
 use futures::{StreamExt, TryFutureExt};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -37,16 +40,15 @@ use tempfile::NamedTempFile;
 use tokio::{net::TcpListener, sync::OnceCell, task::spawn_blocking, time::timeout};
 
 const MAX_BODY_SIZE: usize = 16 << 10;
-const MAX_ROOM_NAME_LEN: usize = 64;
 const MAX_CACHED_TITLES: usize = 10_000;
 const TRANSLATION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What the handlers of requests share. Each name is opened once in the process, however many rooms there are.
 #[derive(Clone)]
 struct App {
-    /// What is said in the rooms. The subject is the name of the room.
+    /// What is said in the rooms. The subject is the key of the room.
     messages: Subjects<String>,
-    /// Tells all instances that a title has changed. The subject is the name of the room.
+    /// Tells all instances that a title has changed. The subject is the key of the room.
     title_changes: Subjects<()>,
     /// The replies of jobs. The subject is the inbox of the request that waits.
     replies: Subjects<String>,
@@ -129,8 +131,7 @@ async fn follow_room(
     State(app): State<App>,
     Path(room): Path<String>,
 ) -> Result<impl IntoResponse, Refusal> {
-    check_room(&room)?;
-    let subscription = app.messages.subscribe(&room).map_err(unavailable)?;
+    let subscription = app.messages.subscribe(&key_of(&room)).map_err(unavailable)?;
 
     let events = subscription.map(|received| match received {
         // As JSON, a user's line break cannot end the event.
@@ -146,14 +147,14 @@ async fn say(
     Path(room): Path<String>,
     text: String,
 ) -> Result<(), Refusal> {
-    check_room(&room)?;
-    app.messages.publish(&room, text).await.map_err(unavailable)?;
+    app.messages.publish(&key_of(&room), text).await.map_err(unavailable)?;
     Ok(())
 }
 
 async fn title(State(app): State<App>, Path(room): Path<String>) -> Result<String, Refusal> {
-    check_room(&room)?;
-    app.titles.get(&room).await.map_err(unavailable)
+    let title = app.titles.get(&key_of(&room)).await.map_err(unavailable)?;
+    // A room that has no title yet is called by its name.
+    Ok(title.unwrap_or(room))
 }
 
 async fn set_title(
@@ -161,14 +162,14 @@ async fn set_title(
     Path(room): Path<String>,
     title: String,
 ) -> Result<(), Refusal> {
-    check_room(&room)?;
+    let key = key_of(&room);
 
     // axum drops a handler whose client leaves. A task of its own cannot end between the write and the invalidation.
     let change = tokio::spawn(async move {
-        app.titles.database.write_title(&room, title).await?;
+        app.titles.database.write_title(&key, title).await?;
         // This instance gets the event too, but its client may ask again before that.
-        app.titles.forget(&room);
-        app.title_changes.publish(&room, ()).await?;
+        app.titles.forget(&key);
+        app.title_changes.publish(&key, ()).await?;
         anyhow::Ok(())
     });
     change.await.map_err(unavailable)?.map_err(unavailable)
@@ -204,15 +205,10 @@ async fn translate(job: Job<Translation>, replies: Subjects<String>) -> anyhow::
     Ok(())
 }
 
-/// The name of a room becomes a pattern. Unchecked, `*` would let a client follow all rooms.
-fn check_room(name: &str) -> Result<(), Refusal> {
-    let is_plain = name.chars().all(|c| c.is_ascii_alphanumeric() || c == '-');
-    if is_plain && (1..=MAX_ROOM_NAME_LEN).contains(&name.len()) {
-        return Ok(());
-    }
-
-    let advice = format!("expected a room of 1 to {MAX_ROOM_NAME_LEN} letters, digits or dashes\n");
-    Err((StatusCode::BAD_REQUEST, advice))
+/// Returns what stands for a room in subjects, in the cache and in the database. As a pattern, the name `*` itself would
+/// let a client follow all rooms. A key has no dot or slash, so it also names no file outside the database.
+fn key_of(room: &str) -> String {
+    literal_part(room)
 }
 
 fn unavailable(error: impl Display) -> Refusal {
@@ -224,25 +220,28 @@ struct TitleCache {
     database: Database,
     /// A cell is added before its title is read. If the title changes meanwhile, the cell is removed, and the read that
     /// may be stale fills a cell that no later request finds.
-    cached: Mutex<HashMap<String, Arc<OnceCell<String>>>>,
+    cached: Mutex<HashMap<String, Cell>>,
 }
 
+/// Has the title of a room once it is read, or `None` if the room has none.
+type Cell = Arc<OnceCell<Option<String>>>;
+
 impl TitleCache {
-    async fn get(&self, room: &str) -> io::Result<String> {
-        let cell = self.cell(room);
-        cell.get_or_try_init(|| self.database.read_title(room)).await.cloned()
+    async fn get(&self, key: &str) -> io::Result<Option<String>> {
+        let cell = self.cell(key);
+        cell.get_or_try_init(|| self.database.read_title(key)).await.cloned()
     }
 
-    fn cell(&self, room: &str) -> Arc<OnceCell<String>> {
+    fn cell(&self, key: &str) -> Cell {
         let mut cached = self.cached.lock();
         if cached.len() >= MAX_CACHED_TITLES {
             cached.clear();
         }
-        cached.entry(room.into()).or_default().clone()
+        cached.entry(key.into()).or_default().clone()
     }
 
-    fn forget(&self, room: &str) {
-        self.cached.lock().remove(room);
+    fn forget(&self, key: &str) {
+        self.cached.lock().remove(key);
     }
 
     /// Forgets each title that changes, until the node stops.
@@ -268,18 +267,17 @@ impl Database {
         Ok(Self { dir })
     }
 
-    /// A room that has no title yet is called by its name.
-    async fn read_title(&self, room: &str) -> io::Result<String> {
-        let file = self.dir.join(room);
+    async fn read_title(&self, key: &str) -> io::Result<Option<String>> {
+        let file = self.dir.join(key);
         match spawn_blocking(|| fs::read_to_string(file)).await? {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(room.into()),
-            read => read,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            read => read.map(Some),
         }
     }
 
     /// Replaces the file by a rename, so that no instance reads half a title.
-    async fn write_title(&self, room: &str, title: String) -> io::Result<()> {
-        let file = self.dir.join(room);
+    async fn write_title(&self, key: &str, title: String) -> io::Result<()> {
+        let file = self.dir.join(key);
         let dir = self.dir.clone();
         let writing = move || {
             let draft = NamedTempFile::new_in(dir)?;

@@ -32,7 +32,7 @@ impl<T> Subjects<T> {
     }
 
     /// Subscribes to the subjects that match a pattern, in which `*` stands for any one part between dots, and a final
-    /// `>` for one or more.
+    /// `>` for one or more. Pass a user's text through [`literal_part`](super::literal_part) first.
     ///
     /// The subscription gets all that is published on any node after this has returned. This sends no message, and needs
     /// no quorum.
@@ -40,6 +40,7 @@ impl<T> Subjects<T> {
     /// # Errors
     ///
     /// Returns a [`SubscribeError`] if the pattern is invalid, if the handle only publishes, or if the node has stopped.
+    /// A pattern is also refused if it has a part `+`, `/+/`, `/#`, or a space at either end of a part.
     pub fn subscribe(&self, pattern: &str) -> Result<Subscription<T>, SubscribeError> {
         let raw = RawSubscription::new(&self.name, pattern)?;
         Ok(Subscription::new(raw))
@@ -48,7 +49,7 @@ impl<T> Subjects<T> {
     /// Subscribes to a new, unique subject, for replies.
     ///
     /// [`Subscription::subject`] returns it. It is `inbox.` and 32 hexadecimal digits, so it fits into a job or a URL.
-    /// Patterns such as `>` match it too.
+    /// No wildcard matches a subject of that form. Taps and plain receivers get its messages.
     ///
     /// # Errors
     ///

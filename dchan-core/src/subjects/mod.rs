@@ -22,7 +22,8 @@
 //! ```
 //!
 //! A *subject* has 1 to 255 bytes without control characters, and consists of *parts* between dots. In a *pattern*, `*`
-//! stands for any one part, and a final `>` for one or more.
+//! stands for any one part, and a final `>` for one or more. No wildcard matches an [inbox](Subjects::inbox). Pass a
+//! user's text through [`literal_part`] before you put it into a subject or a pattern.
 //!
 //! The name is that of a channel. Each message is a [broadcast](crate::Sender::broadcast) with its subject in the header
 //! [`dchan-subject`](HEADER), so its type can evolve, and taps, traces and plain receivers work. Each process that has
@@ -34,6 +35,7 @@ mod dispatcher;
 mod error;
 mod handle;
 mod index;
+mod literal;
 mod message;
 mod open_name;
 mod roster;
@@ -49,6 +51,7 @@ pub(crate) use self::{
 pub use self::{
     error::{PublishError, SubscribeError},
     handle::Subjects,
+    literal::literal_part,
     message::Message,
     subscription::Subscription,
 };

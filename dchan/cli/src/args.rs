@@ -302,6 +302,9 @@ pub(crate) struct RecvArgs {
     ///
     /// The command gets all that is published after it has logged `ready`, and slows no publisher. Wherever it may have
     /// missed messages, it warns of a gap and goes on. --headers prints each message's subject, as `dchan-subject`.
+    ///
+    /// No wildcard matches the subject of an inbox, so use `dchan tap` to see replies. The wildcards of MQTT, and a space at
+    /// either end of a part, are refused.
     #[arg(long = "subject", value_name = "PATTERN", value_parser = pattern, conflicts_with_all = ["until_done", "dead_letters"])]
     pub(crate) pattern: Option<String>,
     /// Exit once at least one sender has connected, all senders have closed, and all messages are written

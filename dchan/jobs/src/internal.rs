@@ -27,7 +27,7 @@ pub use crate::{
         doubtful::{check_expiry, check_id, check_key},
         limits::Limits,
         retry::Retries,
-        topic::{MAX_EVENT_LEN, check_pattern, check_topic},
+        topic::{MAX_EVENT_LEN, check_pattern, check_stored_pattern, check_topic},
     },
     protocol::MAX_TEXT_LEN,
     push::Push,

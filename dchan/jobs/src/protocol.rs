@@ -29,7 +29,7 @@ use crate::{
     options::{
         limits::{Limits, Rate, check_bound},
         retry::Retries,
-        topic::{check_pattern, check_topic},
+        topic::{check_stored_pattern, check_topic},
     },
 };
 
@@ -609,7 +609,9 @@ impl Action {
                 group_rate.map_or(Ok(()), |rate| rate.check("rate_per_group"))
             }
             Self::SetBound(bound) => check_bound(*bound),
-            Self::Subscribe { pattern, .. } | Self::Unsubscribe(pattern) => check_pattern(pattern),
+            Self::Subscribe { pattern, .. } | Self::Unsubscribe(pattern) => {
+                check_stored_pattern(pattern)
+            }
             Self::Publish { event, .. } => event.options.check(&event.into()),
             Self::Unschedule(name)
             | Self::SetSchedulePaused(name, _)
@@ -663,7 +665,7 @@ pub(crate) fn check_records(records: &[Record]) -> Result<(), String> {
                 }
             }
             Record::Schedule(schedule) => schedule.recurring.check(&schedule.name)?,
-            Record::Subscription { pattern, .. } => check_pattern(pattern)?,
+            Record::Subscription { pattern, .. } => check_stored_pattern(pattern)?,
             Record::Job(job, _)
             | Record::JobWithRole(job, ..)
             | Record::JobWithSupplement(job, ..) => {

@@ -9,6 +9,7 @@ mod metrics;
 mod node;
 mod order;
 mod paced_views;
+mod patterns;
 #[cfg(unix)]
 mod proxies;
 mod queue;

@@ -98,7 +98,19 @@ fn rooms_caches_and_replies_span_the_instances() {
         chat.say((round + 1) % 3, &room, &text);
         assert_eq!(member.next_message(), json!(text));
     }
-    assert_eq!(chat.ask(0, "GET /rooms/*/messages", "").status, 400);
+
+    // No name of a room is a wildcard, or leads out of the database.
+    for room in ["*", "%3E", "rust.*", "..%2Frust"] {
+        let mut member = chat.follow(0, room);
+        chat.say(1, "rust", "not for this room");
+        chat.say(1, "rust.de", "not for this room");
+        chat.say(1, room, room);
+        assert_eq!(member.next_message(), room);
+    }
+    assert_eq!(chat.title(1, "..%2Frust"), "../rust");
+    chat.set_title(0, "..%2Frust", "Dots");
+    until_blocking("the title is invalidated", || chat.title(1, "..%2Frust") == "Dots");
+    assert!(!chat.dir.path().join("rust").exists());
 
     // A change behind the back of the instances shows that they answer from their caches.
     for at in 0..3 {

@@ -202,6 +202,50 @@ async fn a_bad_subject_is_refused_and_opens_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_pattern_that_would_miss_in_silence_is_refused_with_its_spelling() {
+    let served = Served::start(builder()).await;
+    for (in_url, advice) in [
+        ("sensor.%2B.heat", r#"expected "sensor.*.heat""#),
+        ("sensor.+.heat", r#"expected "sensor.*.heat""#),
+        ("sensor/+/heat", r#"expected "sensor.*.heat""#),
+        ("sensor/%23", r#"expected "sensor.>""#),
+        ("order.placed%20", r#"expected "order.placed""#),
+        ("sms.+15550100", "`%2B` a plus"),
+    ] {
+        served.refuses(&format!("GET /channels/chat/events?subject={in_url}"), 400, advice);
+    }
+
+    for (in_url, subject) in [("sms.%2B15550100", "sms.+15550100"), ("New+York", "New York")] {
+        let mut listener = served.listen(in_url);
+        served.publish(in_url, &json!(1));
+        assert_eq!(next(&mut listener)["subject"], subject);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_a_listener_that_names_an_inbox_gets_its_replies() {
+    let served = Served::start(builder()).await;
+    let inbox = "inbox.0123456789abcdef0123456789abcdef";
+    let mut asker = served.listen(inbox);
+    let mut all = served.listen("%3E");
+
+    served.publish(inbox, &json!("reply"));
+    served.publish("room", &json!("hello"));
+    assert_eq!(next(&mut asker)["value"], "reply");
+    assert_eq!(next(&mut all)["value"], "hello");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_literal_part_passes_through_a_url_unchanged() {
+    let served = Served::start(builder()).await;
+    let subject = format!("user.{}", dchan::subjects::literal_part("*.a+b&c%2A"));
+    let mut listener = served.listen(&subject);
+
+    served.publish(&subject, &json!(1));
+    assert_eq!(next(&mut listener)["subject"], subject);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_open_name_needs_no_quorum_and_a_further_one_does() {
     let (founder, joined) = Served::pair().await;
     drop(joined.listen("room"));

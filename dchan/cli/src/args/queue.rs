@@ -11,7 +11,7 @@ use dchan::{
     JobId, JobState, Namespace, Priority, QueueChange,
     internal::{backoff, delay, duration, job_id, positive, rate, timestamp},
 };
-use dchan_jobs::internal::{MAX_TEXT_LEN, check_pattern};
+use dchan_jobs::internal::{MAX_TEXT_LEN, check_pattern, check_stored_pattern};
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -182,14 +182,15 @@ pub(crate) struct JobsArgs {
     pub(crate) limits: LimitArgs,
     /// Give the queue a job for each event whose topic matches, and create it if necessary
     ///
-    /// In a PATTERN, `*` stands for one part between dots, and a final `>` for one or more. Quote it for the shell.
+    /// In a PATTERN, `*` stands for one part between dots, and a final `>` for one or more. Quote it for the shell. The
+    /// wildcards of MQTT, and a space at either end of a part, are refused.
     #[arg(long, value_name = "PATTERN", value_parser = pattern, requires = "queue", group = "change", conflicts_with_all = ["group", "state", "count"], help_heading = QUEUE)]
     pub(crate) subscribe: Option<String>,
     /// With --subscribe: while the queue is full, it misses events instead of making their publish fail
     #[arg(long, help_heading = QUEUE)]
     pub(crate) may_miss: bool,
     /// Remove the subscription with exactly this pattern. Its jobs stay
-    #[arg(long, value_name = "PATTERN", value_parser = pattern, requires = "queue", group = "change", conflicts_with_all = ["group", "state", "count"], help_heading = QUEUE)]
+    #[arg(long, value_name = "PATTERN", value_parser = stored_pattern, requires = "queue", group = "change", conflicts_with_all = ["group", "state", "count"], help_heading = QUEUE)]
     pub(crate) unsubscribe: Option<String>,
     /// Delete the queue permanently, with all of its jobs, settings, schedules and subscriptions. If jobs are running,
     /// pause it first. A refusal changes nothing
@@ -289,9 +290,15 @@ pub(crate) fn short_name(text: &str) -> Result<String, &'static str> {
     }
 }
 
-/// Checks the pattern of a subscription.
+/// Checks the pattern of a new subscription.
 fn pattern(text: &str) -> Result<String, String> {
     check_pattern(text)?;
+    Ok(text.into())
+}
+
+/// Checks the pattern of a subscription that a queue may have.
+fn stored_pattern(text: &str) -> Result<String, String> {
+    check_stored_pattern(text)?;
     Ok(text.into())
 }
 

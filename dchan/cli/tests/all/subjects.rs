@@ -49,6 +49,23 @@ fn a_publisher_that_ends_at_once_reaches_the_subscribers_of_its_subject() {
 }
 
 #[test]
+fn only_a_subscriber_that_names_an_inbox_gets_its_replies() {
+    let cluster = Cluster::start();
+    let inbox = "inbox.0123456789abcdef0123456789abcdef";
+    let [replies, all] = ["replies", "all"].map(|name| cluster.path(name));
+    let mut asker = cluster.recv(&replies, &["--subject", inbox, "--count", "1"]);
+    let mut of_all = cluster.recv(&all, &["--subject", ">", "--count", "1"]);
+
+    publish(&cluster, inbox, &[], "reply\n").ends_with(0);
+    asker.ends_with(0);
+    assert_eq!(fs::read_to_string(replies).unwrap(), "reply\n");
+
+    publish(&cluster, "room.1", &[], "hello\n").ends_with(0);
+    of_all.ends_with(0);
+    assert_eq!(fs::read_to_string(all).unwrap(), "hello\n");
+}
+
+#[test]
 fn a_publisher_without_subscribers_says_so_and_does_not_wait() {
     let cluster = Cluster::start();
     let mut publisher = publish(&cluster, "room.1", &[], "hello\n");
@@ -107,6 +124,8 @@ fn mistakes_with_a_subject_are_usage_errors() {
         ("send c --broadcast --subject a --header dchan-subject=b", "--subject sets the header"),
         ("recv c --subject=", "bytes"),
         ("recv c --subject room.#", "`*` for one whole part"),
+        ("recv c --subject sensor.+.heat", r#"expected "sensor.*.heat""#),
+        ("recv c --subject sensor/#", r#"expected "sensor.>""#),
         ("recv c --subject a --subject b", "multiple times"),
         ("recv c --subject a --until-done", "cannot be used with"),
         ("recv c --subject a --dead-letters", "cannot be used with"),

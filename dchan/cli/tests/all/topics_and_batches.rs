@@ -21,6 +21,19 @@ fn assert_said(ended: &Ended, code: i32, text: &str) {
 }
 
 #[test]
+fn a_pattern_of_mqtt_is_refused_for_a_new_subscription_but_not_for_a_removal() {
+    let (cluster, _node) = one();
+    ok(&cluster, "jobs q --subscribe t", "");
+    for (pattern, spelling) in [("a.+.b", "a.*.b"), ("a/+/b", "a.*.b"), ("a/#", "a.>")] {
+        let subscribing = run(&cluster, &format!("jobs q --subscribe {pattern}"), "");
+        assert_said(&subscribing, 2, &format!("expected {spelling:?}"));
+
+        let unsubscribing = run(&cluster, &format!("jobs q --unsubscribe {pattern}"), "");
+        assert_said(&unsubscribing, 1, "has no subscription");
+    }
+}
+
+#[test]
 fn events_reach_each_subscriber_once_and_keep_their_topic() {
     let (cluster, _node) = one();
     ok(&cluster, "jobs stock --subscribe order.*", "");

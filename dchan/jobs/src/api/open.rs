@@ -169,6 +169,9 @@ impl<T> OpenJobs<T> {
     /// In a pattern, `*` stands for one part between dots, and a final `>` for one or more. Call this once for each pattern.
     /// An event that matches several is still one job. A subscription stays until
     /// [`unsubscribe`](ReplicatedQueue::unsubscribe) or the deletion of the queue, and a cluster can have 10,000.
+    ///
+    /// The opening fails if the pattern is invalid, or has a part `+`, `/+/`, `/#`, or a space at either end of a part.
+    /// Pass a user's text through [`literal_part`](dchan_core::subjects::literal_part), here and in the topic.
     #[doc(alias = "bind")]
     pub fn subscribe(mut self, pattern: impl Into<String>) -> Self {
         self.opening

@@ -81,7 +81,7 @@ impl OpenSubjects {
         within: Duration,
         exchange: &Exchange,
     ) -> Result<Answer, Problem> {
-        check_pattern(pattern).map_err(invalid_subject)?;
+        check_pattern_of_url(pattern).map_err(invalid_subject)?;
         let Some(permit) = exchange.try_admit_subscriber() else {
             return Err(Problem::unavailable(
                 "this node has too many listeners: they may take three quarters of --http-connections",
@@ -142,6 +142,13 @@ async fn next_event(subscription: &mut Subscription<AnyValue>) -> Option<Bytes> 
     let start = format!("data: {{\"subject\":{},\"value\":", json!(message.subject()));
     let WithTextForms(JsonLine(value)) = message.value();
     Some([start.as_bytes(), value, b"}\n\n"].concat().into())
+}
+
+/// Checks a pattern in which each space may have been typed as `+`.
+fn check_pattern_of_url(pattern: &str) -> Result<(), String> {
+    check_pattern(&pattern.replace(' ', "+"))?;
+    check_pattern(pattern)
+        .map_err(|why| format!("{why}. In a URL, `+` is a space, and `%2B` a plus"))
 }
 
 fn invalid_subject(why: String) -> Problem {

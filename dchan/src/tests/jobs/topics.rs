@@ -2,6 +2,7 @@
 
 use dchan_core::{JobId, Namespace};
 use futures::future::{join_all, try_join_all};
+use tempfile::NamedTempFile;
 
 use super::*;
 use crate::{JobState, OpenQueueError, PushError, Topic};
@@ -136,6 +137,44 @@ async fn commands_of_one_bundle_keep_their_order_around_changes_of_subscriptions
     assert_eq!((subscribed, unsubscribed), (Ok(()), Ok(true)));
     assert_eq!(waiting(&first).await, [one, two]);
     assert_eq!(waiting(&second).await, [two, three, pushed.unwrap().id()]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stored_pattern_that_is_refused_as_a_new_one_matches_restores_and_can_be_removed() {
+    let patterns = ["a.+.b", "a/+/b", "a/#", "a. b", "a "];
+    let (cluster, queue) = start().await;
+    let node = cluster.node(CLIENT);
+    for pattern in patterns {
+        let opened = node.jobs::<u32>("q").subscribe(pattern).await;
+        assert!(matches!(opened, Err(OpenQueueError::Limit(_))), "{pattern:?}");
+
+        // This goes around the check of the opening, and stores what earlier releases have accepted.
+        let client = node.replicated().client();
+        client.subscribe(queue.name(), pattern, false).await.unwrap();
+    }
+    let file = NamedTempFile::new().unwrap().into_temp_path();
+    node.backup(&file).await.unwrap();
+
+    let (cluster, queue) = start().await;
+    let node = cluster.node(CLIENT);
+    node.restore(&file).await.unwrap();
+    node.resume_restored().await.unwrap();
+    for pattern in patterns {
+        let topic = topic(&node, pattern).await;
+        assert_eq!(topic.publish(1).await.unwrap().queues(), 1, "{pattern:?}");
+        assert_eq!(queue.unsubscribe(pattern).await, Ok(true), "{pattern:?}");
+        assert_eq!(topic.publish(2).await.unwrap().queues(), 0, "{pattern:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_wildcard_matches_a_topic_that_is_named_like_an_inbox() {
+    let (cluster, _) = start().await;
+    let node = cluster.node(CLIENT);
+    subscribe(&node, "q", "inbox.*").await;
+
+    let topic = topic(&node, "inbox.0123456789abcdef0123456789abcdef").await;
+    assert_eq!(topic.publish(1).await.unwrap().queues(), 1);
 }
 
 #[tokio::test(start_paused = true)]
