@@ -86,6 +86,8 @@ pub use spans::{Propagator, set_propagator};
 pub use subjects::Subjects;
 pub use timers::{Sleep, Timers};
 pub use trace_context::{in_trace, in_trace_with_state};
+#[cfg(unix)]
+pub use transport::SocketDir;
 pub use transport::{
     Connection, ErrorKind, Expiries, Expiry, Frame, FrameBatch, FrameSink, FrameStream, Identity,
     Incoming, Listener, Ready, Received, SocketListener, SocketRetry, Transport, TransportError,

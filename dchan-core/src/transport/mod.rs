@@ -10,6 +10,8 @@ mod frame;
 mod reach;
 mod resolver;
 mod retry;
+#[cfg(unix)]
+mod socket_dir;
 mod socket_listener;
 
 use std::{fmt::Debug, future::Future, net::IpAddr, pin::Pin};
@@ -24,6 +26,8 @@ pub use expiry::{Expiries, Expiry};
 pub use frame::{Frame, FrameBatch};
 pub(crate) use resolver::RESOLVER;
 pub use retry::SocketRetry;
+#[cfg(unix)]
+pub use socket_dir::SocketDir;
 pub use socket_listener::SocketListener;
 
 /// Carries frames between two processes.
@@ -33,6 +37,7 @@ pub use socket_listener::SocketListener;
 /// lanes. The core handles everything else: the handshake, flow control, retries, reconnection and limits.
 ///
 /// A transport over a stream of bytes only listens and dials: see [`Connection::from_byte_stream`] and [`SocketListener`].
+/// On Unix, `SocketDir` binds and connects Unix sockets for it.
 #[async_trait]
 pub trait Transport: Debug + Send + Sync + 'static {
     /// Returns the name of the transport.
