@@ -65,6 +65,8 @@ goals! {
     "receiver: subscribed and served": Event::Subscribed(_, Ok(true)),
     "receiver: done after an empty sender": Event::Imported(_, 0, Some(_)),
     "subjects: message": Event::Subject(SubjectEvent::Got(..)),
+    "subjects: inbox": Event::Subject(SubjectEvent::Subscribed(_, options)) if options.is_inbox,
+    "subjects: exit after a flush": Event::Subject(SubjectEvent::Exiting),
     "subjects: gap": Event::Subject(SubjectEvent::Gap(_)),
     "worker: third attempt": Event::Began(_, _, attempt) if attempt.number >= 3,
     "worker: refused": Event::Settled(_, _, Outcome::Refused),

@@ -21,7 +21,7 @@ mod world;
 pub use coverage::Coverage;
 pub use log::record_log;
 pub use run::{
-    Report, intervene, migrate, misbehave, operate, replicate, restore, simulate, stream, stress,
-    take_turns,
+    Report, intervene, migrate, misbehave, operate, publish, replicate, restore, simulate, stream,
+    stress, take_turns,
 };
 pub use sweep::sweep;

@@ -10,8 +10,8 @@ use std::{
 
 use clap::{Parser, value_parser};
 use dchan_simulation::{
-    Report, intervene, migrate, misbehave, operate, record_log, replicate, restore, simulate,
-    stream, stress, sweep, take_turns,
+    Report, intervene, migrate, misbehave, operate, publish, record_log, replicate, restore,
+    simulate, stream, stress, sweep, take_turns,
 };
 use jiff::fmt::friendly::SpanParser;
 use tokio::time::Instant;
@@ -78,6 +78,9 @@ struct Args {
     /// Run only the scenario of streams, calls and private channels
     #[arg(long, group = "scenario")]
     streams: bool,
+    /// Run only the scenario of subjects
+    #[arg(long, group = "scenario")]
+    subjects: bool,
     /// Print how often each feature, fault and rare outcome was reached
     #[arg(long)]
     coverage: bool,
@@ -95,6 +98,7 @@ impl Args {
             Self { light_senders: true, .. } => take_turns,
             Self { moves: true, .. } => migrate,
             Self { streams: true, .. } => stream,
+            Self { subjects: true, .. } => publish,
             _ => simulate,
         }
     }

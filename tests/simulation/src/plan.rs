@@ -103,6 +103,8 @@ switches! {
         CopyDamage,
         /// A majority of the founders is lost, and an operator recovers the cluster.
         Disaster,
+        /// All machines sleep at once, as on one laptop. Their boot clocks and wall clocks go on, and tokio's does not.
+        Suspend,
     }
 }
 
@@ -145,6 +147,8 @@ pub(crate) struct Plan {
     lane: Duration,
     /// How far the wall clock of each machine is ahead at the start, in milliseconds. Empty if all are right.
     clock_errors: Vec<i64>,
+    /// The boot clock of each machine. Empty if all are the same as tokio's clock.
+    boot_clocks: Vec<BootClock>,
     /// The first `founders` machines are the founders.
     pub(crate) founders: usize,
     pub(crate) machines: Vec<MachinePlan>,
@@ -155,6 +159,8 @@ pub(crate) struct Plan {
     pub(crate) has_topics: bool,
     pub(crate) has_batches: bool,
     pub(crate) has_subjects: bool,
+    /// A process that is no founder may end right after it has flushed its subjects.
+    pub(crate) has_exits: bool,
     /// The program has streams. Its calls also pick the least busy server and read from quorums, and the writers of its
     /// private channels panic.
     pub(crate) has_streams: bool,
@@ -163,6 +169,15 @@ pub(crate) struct Plan {
     /// Every second machine declares that it is behind a proxy, so nobody takes its closed port for a kill.
     pub(crate) has_proxies: bool,
     pub(crate) leader_lease: LeaderLease,
+}
+
+/// How the clock of a machine that counts suspends differs from tokio's clock, which all machines share.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct BootClock {
+    /// How far it is ahead at the start.
+    pub(crate) lead: Duration,
+    /// How much faster it runs, in parts per million.
+    pub(crate) drift: u32,
 }
 
 /// The lease on which the leaders of the replicated queues rely.
@@ -176,16 +191,11 @@ pub(crate) enum LeaderLease {
     Mixed,
 }
 
-/// The names, subjects and patterns of a plan with subjects.
+/// The names of a plan with subjects.
 pub(crate) mod subjects {
     /// Each process keeps this name open.
     pub(crate) const STEADY: &str = "events";
     pub(crate) const CHANGING: &str = "notices";
-
-    pub(crate) const SUBJECTS: [&str; 3] = ["room.1", "room.2", "room.1.typing"];
-    /// Each pattern, with the subjects that it matches.
-    pub(crate) const PATTERNS: [(&str, &[&str]); 3] =
-        [("room.1", &["room.1"]), ("room.*", &["room.1", "room.2"]), (">", &SUBJECTS)];
 }
 
 /// The recorded local queue of a plan with a move.
@@ -318,6 +328,8 @@ pub(crate) enum Focus {
     Replicated,
     /// Streams end truthfully. The program has only these, calls and private channels, and the disks have no faults.
     Streams,
+    /// Subscriptions get their messages in time, and few gaps. The program has only subjects, and the clocks differ.
+    Subjects,
     /// No command and no old setting destroys or splits the cluster. The [`operator`](crate::operator) replaces the
     /// program and the faults.
     Operator,
@@ -439,7 +451,9 @@ impl Plan {
         let features: BTreeSet<_> =
             Feature::ALL.iter().copied().filter(|_| chance(share)).collect();
         let share = pick(&[0.0, 0.1, 0.25, 0.5, 0.9]);
-        let mut faults: Vec<_> = FaultKind::ALL.iter().copied().filter(|_| chance(share)).collect();
+        // Only the model of subjects allows for the time of a suspend.
+        let kinds = FaultKind::ALL.iter().copied().filter(|kind| *kind != FaultKind::Suspend);
+        let mut faults: Vec<_> = kinds.filter(|_| chance(share)).collect();
         // Only the model of replicated queues knows what a recovery may lose.
         // A rollback loses jobs if any other fault meets it.
         faults.retain(|kind| !matches!(kind, FaultKind::Disaster | FaultKind::Rollback));
@@ -461,6 +475,7 @@ impl Plan {
             segment: pick(&[SMALLEST_SEGMENT, 64 << 10, FULL_SIZE_SEGMENT]),
             lane: Duration::from_secs(if clock == Clock::Real { 300 } else { 8 }),
             clock_errors: Vec::new(),
+            boot_clocks: Vec::new(),
             founders,
             machines: machines.collect(),
             channels: channels.map(|names| ChannelPlan::draw(*names, &features)).collect(),
@@ -469,6 +484,7 @@ impl Plan {
             has_topics: false,
             has_batches: false,
             has_subjects: clock == Clock::Real,
+            has_exits: false,
             has_streams: clock == Clock::Real,
             mover: None,
             has_proxies: false,
@@ -528,6 +544,7 @@ impl Plan {
             Focus::Move => self.focus_on_move(),
             Focus::Replicated => {}
             Focus::Streams => self.focus_on_streams(),
+            Focus::Subjects => self.focus_on_subjects(),
             Focus::Application(application) => self.focus_on_application(application),
             Focus::LightSenders => self.focus_on_light_senders(),
             Focus::Restores => {
@@ -682,6 +699,31 @@ impl Plan {
         };
     }
 
+    fn focus_on_subjects(&mut self) {
+        use FaultKind::*;
+        self.has_subjects = true;
+        self.has_exits = chance(0.3);
+        self.channels.clear();
+        self.features.retain(|it| matches!(it, Feature::Trees | Feature::LowLimits));
+
+        let count = self.founders + fastrand::usize(2..=3);
+        let machine = |at| MachinePlan { has_disk: at < self.founders };
+        self.machines = (0..count).map(machine).collect();
+        if chance(0.5) {
+            self.boot_clocks = (0..count).map(|_| BootClock::draw()).collect();
+        }
+
+        // Only runs with few faults show a miss without a cause, or a gap too many.
+        let all =
+            [Kill, Shutdown, Freeze, PowerLoss, Partition, OneWay, HalfOpen, Cut, Flaky, Suspend];
+        self.faults = match fastrand::u8(..8) {
+            0 => Vec::new(),
+            1 => vec![Shutdown],
+            2..5 => vec![pick(&all)],
+            _ => all.into_iter().filter(|_| chance(0.5)).collect(),
+        };
+    }
+
     fn focus_on_application(&mut self, application: Application) {
         self.founders = 3;
         let mut client = self.founders;
@@ -755,6 +797,10 @@ impl Plan {
     /// Returns how far the wall clock of a machine is ahead at the start, in milliseconds.
     pub(crate) fn clock_error(&self, machine: usize) -> i64 {
         self.clock_errors.get(machine).copied().unwrap_or(0)
+    }
+
+    pub(crate) fn boot_clock(&self, machine: usize) -> BootClock {
+        self.boot_clocks.get(machine).copied().unwrap_or_default()
     }
 
     pub(crate) fn has_skewed_clocks(&self) -> bool {
@@ -846,6 +892,13 @@ fn draw_clock_errors(machines: usize) -> Vec<i64> {
         1 => (0..machines).map(|_| pick(&[-3_600_000, 0, 3_600_000])).collect(),
         // These clocks agree on the time of day, so each leader follows its own.
         _ => (0..machines).map(|_| pick(&[-12_000, 0, 12_000])).collect(),
+    }
+}
+
+impl BootClock {
+    fn draw() -> Self {
+        // NTP changes the rate of a clock by at most 500 parts per million.
+        Self { lead: Duration::from_secs(pick(&[0, 2, 3600])), drift: pick(&[0, 0, 50, 500]) }
     }
 }
 

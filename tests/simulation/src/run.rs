@@ -79,6 +79,11 @@ pub fn stream(seed: u64) -> Report {
     in_virtual_time(seed, Some(Focus::Streams))
 }
 
+/// Like [`simulate`], but the run always has subjects, and nothing else.
+pub fn publish(seed: u64) -> Report {
+    in_virtual_time(seed, Some(Focus::Subjects))
+}
+
 /// Like [`simulate`], but the run is always that of founders that are started from copies of their volumes.
 pub fn restore(seed: u64) -> Report {
     in_virtual_time(seed, Some(Focus::Restores))
@@ -106,7 +111,7 @@ fn in_virtual_time(seed: u64, focus: Option<Focus>) -> Report {
         let (runtime, scheduler) = (runtime.expect("a runtime"), Scheduler::new());
         let world = runtime.block_on(async {
             let mut plan = Plan::draw(Clock::Virtual, focus);
-            plan.has_subjects = seed >= FIRST_LATER_SEED && plan.focus.is_none();
+            plan.has_subjects |= seed >= FIRST_LATER_SEED && plan.focus.is_none();
             plan.has_streams |=
                 seed >= FIRST_STREAM_SEED && matches!(seed % 5, 0 | 2) && plan.focus.is_none();
             plan.has_proxies = (plan.has_subjects || plan.has_streams) && seed % 4 == 3;

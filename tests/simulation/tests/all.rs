@@ -3,8 +3,8 @@
 use std::{ops::Range, process::Command};
 
 use dchan_simulation::{
-    Coverage, Report, intervene, migrate, misbehave, operate, replicate, restore, simulate, stream,
-    stress, sweep, take_turns,
+    Coverage, Report, intervene, migrate, misbehave, operate, publish, replicate, restore,
+    simulate, stream, stress, sweep, take_turns,
 };
 
 // The seeds of the first two scenarios are chosen so that most goals of the coverage are reached by two of them. From 2000
@@ -21,6 +21,7 @@ const OPERATOR_SEEDS: Range<u64> = 10_000..10_008;
 const RESTORE_SEEDS: Range<u64> = 8..16;
 const MOVE_SEEDS: Range<u64> = 2001..2006;
 const STREAM_SEEDS: [u64; 9] = [2000, 2001, 2002, 2003, 2004, 2005, 2006, 2007, 6011];
+const SUBJECT_SEEDS: Range<u64> = 2000..2024;
 /// A change of the code changes what each seed does, so a rare goal of the coverage can take some of these as well.
 const SPARE_SEEDS: Range<u64> = 5000..5400;
 
@@ -37,6 +38,7 @@ fn fixed_seeds_keep_all_promises_and_reach_all_goals() {
     coverage.add(&run(RESTORE_SEEDS, restore));
     coverage.add(&run(MOVE_SEEDS, migrate));
     coverage.add(&run(STREAM_SEEDS, stream));
+    coverage.add(&run(SUBJECT_SEEDS, publish));
 
     for first in SPARE_SEEDS.step_by(2) {
         let Some(goal) = coverage.unreached().first().map(|goal| goal.to_string()) else {
@@ -71,6 +73,7 @@ fn scenarios_for(goal: &str) -> Vec<fn(u64) -> Report> {
         Some(("restores", _)) => vec![restore],
         Some(("move", _)) => vec![migrate],
         Some(("stream" | "private channel" | "call", _)) => vec![stream],
+        Some(("subjects", _) | ("fault", " Suspend")) => vec![publish],
         Some(("founders", _)) => vec![operate],
         Some(("replicated" | "overload" | "task" | "topic" | "outbox" | "batch", _)) => {
             vec![replicate]
@@ -87,7 +90,7 @@ fn run(
     let coverage = sweep(seeds.into_iter(), 2, scenario, |seed, report| {
         failures.extend(report.failures.iter().map(|failure| format!("seed {seed}: {failure}")));
     });
-    let replay = "cargo run --profile simulation -p dchan-simulation -- [--operator | --replicated | --restores | --applications | --incidents | --light-senders | --moves | --streams] --replay SEED";
+    let replay = "cargo run --profile simulation -p dchan-simulation -- [--operator | --replicated | --restores | --applications | --incidents | --light-senders | --moves | --streams | --subjects] --replay SEED";
     assert!(failures.is_empty(), "{failures:#?}\n`{replay}` shows a history");
     coverage
 }
@@ -96,10 +99,11 @@ fn run(
 fn a_seed_repeats() {
     let reports = || {
         let mixed = [1000, 1001, 2000].map(simulate);
-        mixed
-            .into_iter()
-            .chain([1000, 1001].map(replicate))
-            .chain([migrate(1000), stream(1000)])
+        mixed.into_iter().chain([1000, 1001].map(replicate)).chain([
+            migrate(1000),
+            stream(1000),
+            publish(1000),
+        ])
     };
     let fingerprints = || reports().map(|report| report.fingerprint()).collect::<Vec<_>>();
     let first = fingerprints();

@@ -120,6 +120,12 @@ impl Nemesis {
                 self.world.history.record(None, Event::ClockJumped { millis });
                 self.end(fault);
             }
+            FaultKind::Suspend => {
+                let fault = self.begin(kind, at, Vec::new());
+                let millis = pick(&[300, 5000, 3_600_000]);
+                self.world.machines.iter().for_each(|machine| machine.suspend(millis));
+                self.end(fault);
+            }
             _ => _ = self.strike(kind, machine).await,
         }
     }

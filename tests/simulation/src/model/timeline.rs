@@ -140,6 +140,18 @@ impl Timeline {
         })
     }
 
+    /// Returns the faults that were at work in the period.
+    pub(super) fn faults_in(&self, period: Period) -> impl Iterator<Item = &Fault> {
+        let met = self.faults.iter().filter(move |(own, _)| meet(own, &period));
+        met.map(|(_, fault)| fault)
+    }
+
+    /// Returns the processes that have ended in the period.
+    pub(super) fn endings_in(&self, period: Period) -> impl Iterator<Item = ProcessId> {
+        let ended = self.endings.iter().filter(move |(_, (at, _))| period.contains(at));
+        ended.map(|(process, _)| *process)
+    }
+
     /// Whether the disk of this machine, or of any, was slow in the period.
     pub(super) fn has_slow_disk(&self, machine: Option<usize>, period: Period) -> bool {
         self.faults.iter().any(|(own, fault)| {

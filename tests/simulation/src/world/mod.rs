@@ -18,7 +18,10 @@ use std::{
 use dchan::{Addr, Builder, JobId, Lease, MemoryNetwork, Node};
 use dchan_core::Faults;
 use parking_lot::Mutex;
-use tokio::{sync::watch, time::Instant};
+use tokio::{
+    sync::{mpsc, watch},
+    time::Instant,
+};
 
 pub(crate) use self::{
     disk::Backup,
@@ -28,7 +31,7 @@ pub(crate) use self::{
 use self::{disk::Disk, invariants::Invariants};
 use crate::{
     history::{Event, History, ProcessId},
-    plan::{Plan, moves, overload},
+    plan::{BootClock, Plan, moves, overload},
     random::pick,
 };
 
@@ -54,6 +57,8 @@ pub(crate) struct World {
     pub(crate) stories: Mutex<BTreeSet<u64>>,
     /// The numbers of the streams for which a handler has begun.
     pub(crate) begun_streams: Mutex<BTreeSet<u64>>,
+    /// The sessions of subjects, each with its name and the way to ask it for a publish to a subject.
+    pub(crate) publishers: Mutex<Vec<(&'static str, mpsc::Sender<String>)>>,
     /// All leases of the singleton so far.
     pub(crate) leases: Mutex<Vec<Lease>>,
     /// A job of the local queue has been seen in the replicated one.
@@ -94,6 +99,7 @@ pub(crate) struct Machine {
     pub(crate) reads_hang_until: Mutex<Instant>,
     /// How far the wall clock is ahead, in milliseconds.
     pub(crate) clock_error: AtomicI64,
+    boot_clock: Mutex<BootClock>,
     /// Held while a fault keeps the machine from starting a process, or needs its process to itself.
     pub(crate) reserved: tokio::sync::Mutex<()>,
     runs: AtomicUsize,
@@ -129,6 +135,7 @@ impl World {
             batches: Mutex::default(),
             stories: Mutex::default(),
             begun_streams: Mutex::default(),
+            publishers: Mutex::default(),
             leases: Mutex::default(),
             has_moved_jobs: AtomicBool::new(false),
             has_task_limits: AtomicBool::new(false),
@@ -255,9 +262,16 @@ impl Machine {
             slow_writes_end: Mutex::new(Instant::now()),
             reads_hang_until: Mutex::new(Instant::now()),
             clock_error: AtomicI64::new(0),
+            boot_clock: Mutex::new(plan.boot_clock(number)),
             reserved: tokio::sync::Mutex::default(),
             runs: AtomicUsize::new(0),
         })
+    }
+
+    /// Lets time pass that tokio's clock does not count.
+    pub(crate) fn suspend(&self, millis: u32) {
+        self.boot_clock.lock().lead += Duration::from_millis(millis.into());
+        self.clock_error.fetch_add(millis.into(), Relaxed);
     }
 
     /// Returns the directory of the node's copy of the replicated queues.

@@ -187,6 +187,11 @@ impl Environment for Process {
         UNIX_EPOCH + Duration::from_millis(start) + self.history.now()
     }
 
+    fn time_suspended(&self) -> Duration {
+        let clock = *self.machine.boot_clock.lock();
+        clock.lead + self.history.now() * clock.drift / 1_000_000
+    }
+
     fn file_system(&self) -> &dyn FileSystem {
         &self.mount
     }
