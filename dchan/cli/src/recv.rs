@@ -16,7 +16,7 @@ use anyhow::{Context, anyhow};
 use dchan::{Node, OpenError, Receiver, RecvError, core::DeadLetter};
 use dchan_core::internal::counted;
 use dchan_report::internal::Text;
-use tokio::time::{interval, sleep};
+use tokio::time::{MissedTickBehavior, interval, sleep};
 use tracing::{error, info, warn};
 
 use crate::{
@@ -26,8 +26,8 @@ use crate::{
     exit::{Exit, Failure},
     inlet::Inlet,
     input::is_stdio,
-    log::{TARGET, warn_limited},
-    missed::MissedReport,
+    log::TARGET,
+    missed::{Missed, MissedReport},
     node::{not_ready, shut_down, start_with_http, wait_until_broken},
     output::{Destination, Output, WriteError},
     progress::Progress,
@@ -40,7 +40,7 @@ use crate::{
 /// The most messages that are written at once. A frame holds this many if they are empty.
 const MAX_BATCH: usize = 16 * 1024;
 
-/// How often a receiver with `--may-miss` checks for missed messages while none arrive.
+/// How often missed messages and unreported gaps are checked for while no message arrives.
 const MISSED_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs `dchan recv`.
@@ -234,8 +234,18 @@ async fn write_messages<T: Printable>(
     let mut messages = Received::new(args.headers);
     let progress = Progress::new(output.is_file());
     let mut exit = Exit::Done;
-    let mut missed = MissedReport::default();
+    let mut missed = MissedReport::new(Missed::Messages);
     let mut missed_checks = interval(MISSED_CHECK_INTERVAL);
+    missed_checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
+    // The other receivers have asked for a stream that may have gaps.
+    let needs_all = args.pattern.is_none() && !args.may_miss && !args.is_tap;
+    let causes = if needs_all {
+        "this node was frozen or unreachable"
+    } else {
+        "the output was too slow, this node was unreachable, or a publisher was lost"
+    };
+    let mut gaps = MissedReport::new(Missed::Gaps { causes });
 
     while remaining > 0 {
         let limit = usize::try_from(remaining).unwrap_or(MAX_BATCH).min(MAX_BATCH);
@@ -257,8 +267,9 @@ async fn write_messages<T: Printable>(
                 continue;
             }
             // Missed messages are counted with the next message that arrives, but there may be none.
-            _ = missed_checks.tick(), if args.may_miss => {
+            _ = missed_checks.tick(), if args.may_miss || gaps.has_unreported() => {
                 missed.add(inlet.take_missed());
+                gaps.add(0);
                 continue;
             }
         };
@@ -276,19 +287,13 @@ async fn write_messages<T: Printable>(
             Ok(count) => {
                 remaining -= count as u64;
                 missed.add(messages.missed());
+                gaps.add(0);
             }
             Err(RecvError::Gap) => {
-                // The other receivers have asked for a stream that may have gaps.
-                let causes = if args.pattern.is_none() && !args.may_miss && !args.is_tap {
+                if needs_all {
                     exit = Exit::Incomplete;
-                    "this node was frozen or unreachable"
-                } else {
-                    "the output was too slow, this node was unreachable, or a publisher was lost"
-                };
-                warn_limited(
-                    "gap",
-                    format_args!("a gap, in which messages may be missing: {causes}"),
-                );
+                }
+                gaps.add(1);
                 continue;
             }
             Err(error) => {

@@ -93,6 +93,26 @@ fn a_subscriber_whose_output_is_not_read_reports_a_gap_and_goes_on() {
     assert!(reader.join().unwrap().unwrap() < 1000);
 }
 
+#[test]
+fn a_subscriber_reports_each_of_many_gaps() {
+    let cluster = Cluster::start();
+    let recv = ["recv", "lines", "--subject", ">", "--capacity", "1"];
+    let mut subscriber = cluster.run(&recv, Stdio::null(), Stdio::piped()).ready();
+    let mut output = BufReader::new(subscriber.child.stdout.take().unwrap()).lines();
+
+    // Other warnings are limited to five a minute.
+    for round in 1..=7 {
+        // The first line is more than the pipe holds, and the buffer has no room for all of the others.
+        let lines = format!("{round}{}\n{}", "x".repeat(200_000), numbers(100, 1));
+        publish(&cluster, "room.1", &[], &lines).ends_with(0);
+        assert!(output.any(|line| line.unwrap().starts_with(&format!("{round}x"))));
+
+        let reports = || subscriber.stderr().matches("messages may be missing").count();
+        until("it reports the gap", || reports() >= round);
+    }
+    assert!(!subscriber.stderr().contains("suppressed"), "{}", subscriber.stderr());
+}
+
 #[cfg(unix)]
 #[test]
 fn a_frozen_subscriber_holds_up_neither_the_publisher_nor_the_others() {
