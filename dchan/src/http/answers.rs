@@ -22,6 +22,7 @@ use super::selection;
 use super::{
     HttpOnly,
     api::Api,
+    chunks::into_chunks,
     connections::Exchange,
     guard::{Access, Refusal},
     page::{self, Route},
@@ -234,9 +235,9 @@ pub(super) fn whole(
     answer(status, content_type, Full::new(body.into()).boxed_unsync())
 }
 
-/// Returns a response with server-sent events, which are encoded already.
+/// Returns a response with server-sent events, which are encoded already. An event may come in several pieces.
 pub(super) fn event_stream(events: impl Stream<Item = Bytes> + Send + 'static) -> Answer {
-    let frames = events.map(|event| Ok(Frame::data(event)));
+    let frames = into_chunks(events).map(|chunk| Ok(Frame::data(chunk)));
     let mut answer = answer(StatusCode::OK, EVENT_STREAM, StreamBody::new(frames).boxed_unsync());
     // nginx would hold the events back until its buffer is full.
     answer.headers_mut().insert("x-accel-buffering", HeaderValue::from_static("no"));

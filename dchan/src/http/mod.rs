@@ -7,6 +7,7 @@ mod answers;
 mod api;
 #[cfg(feature = "queue")]
 mod browse;
+mod chunks;
 mod connections;
 mod dashboard;
 mod events;

@@ -141,11 +141,16 @@ impl Server {
         self.stop.clone().drop_guard()
     }
 
-    /// Refuses further requests, except for probes and metrics. The future completes once the others have their responses.
+    /// Refuses further requests, except for probes and metrics. The future completes once the others have their responses,
+    /// and the subscribers have what was published.
     pub(crate) fn drain(&self) -> impl Future<Output = ()> + use<> {
         let requests = self.requests.clone();
         requests.close();
-        async move { requests.wait().await }
+        let site = self.site.clone();
+        async move {
+            requests.wait().await;
+            site.api.flush_published().await;
+        }
     }
 
     /// Closes all connections, and waits until all tasks have ended.

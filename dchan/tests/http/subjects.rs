@@ -1,12 +1,13 @@
 //! Publishing and listening with `?subject=`.
 
-use std::{net::SocketAddr, num::NonZeroUsize, time::Duration};
+use std::{net::SocketAddr, num::NonZeroUsize, sync::OnceLock, time::Duration};
 
 use dchan::{Builder, Headers, Namespace, Node};
-use dchan_test_support::{soon, until};
+use dchan_test_support::{PATIENCE, soon, until};
+use serde::{Deserialize, Deserializer};
 use serde_json::{Value, json};
 use socket2::SockRef;
-use tokio::task::block_in_place;
+use tokio::{task::block_in_place, time::timeout};
 
 use crate::http::client::{Events, ask, send};
 
@@ -126,6 +127,60 @@ async fn rust_programs_and_the_api_exchange_subjects_and_texts_stay_texts() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_listener_gets_a_whole_burst_that_is_quicker_than_its_connection() {
+    let (founder, joined) = Served::pair().await;
+    let chat = joined.node.subjects::<String>("chat").publish_only().await.unwrap();
+    let listeners = [founder.listen("room"), founder.listen("room")];
+
+    let texts = Vec::from_iter((0..10).map(|number| number.to_string().repeat(300_000)));
+    for text in &texts {
+        chat.publish("room", text.clone()).await.unwrap();
+    }
+
+    // The node has had all messages before the second listener begins to read.
+    for mut listener in listeners {
+        for (number, text) in texts.iter().enumerate() {
+            assert!(next(&mut listener)["value"] == *text, "message {number}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_shutdown_waits_until_a_busy_subscriber_has_what_was_published() {
+    static MAY_DECODE: OnceLock<()> = OnceLock::new();
+
+    /// A text whose decoding keeps its process from taking further messages.
+    struct Held;
+
+    impl<'de> Deserialize<'de> for Held {
+        fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+            String::deserialize(from)?;
+            block_in_place(|| MAY_DECODE.wait());
+            Ok(Self)
+        }
+    }
+
+    let (founder, joined) = Served::pair().await;
+    let chat = founder.node.subjects::<Held>("chat").await.unwrap();
+    let mut room = chat.subscribe("room").unwrap().capacity_bytes(usize::MAX);
+
+    // These are more than the subscriber's process has room for, so the publisher keeps the last ones.
+    const COUNT: usize = 7;
+    for _ in 0..COUNT {
+        joined.publish("room", &json!("x".repeat(900_000)));
+    }
+
+    let mut shutdown = tokio::spawn(joined.node.shutdown_within(PATIENCE));
+    let early_end = timeout(Duration::from_secs(2), &mut shutdown).await;
+    MAY_DECODE.set(()).unwrap();
+    for _ in 0..COUNT {
+        soon("a message", room.recv()).await.unwrap();
+    }
+    assert!(early_end.is_err(), "the shutdown has not waited");
+    soon("it stops", shutdown).await.unwrap().unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_listener_that_hardly_reads_has_a_gap_and_the_others_have_none() {
     let (founder, joined) = Served::pair().await;
     let chat = joined.node.subjects::<String>("chat").publish_only().await.unwrap();
@@ -139,7 +194,7 @@ async fn a_listener_that_hardly_reads_has_a_gap_and_the_others_have_none() {
 
     // The slow listener reads once for every third message, and gets them in order up to its gap.
     for number in 0.. {
-        assert!(number < 200, "it has missed nothing");
+        assert!(number < 400, "it has missed nothing");
         let text = format!("{number} {}", "x".repeat(100 << 10));
         chat.publish("room", text.clone()).await.unwrap();
         assert!(next(&mut reading)["value"] == text, "message {number}");

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 use crate::{
     certs::Authority,
-    process::{Cluster, PATIENCE, free_addresses, until},
+    process::{Cluster, PATIENCE, Process, free_addresses, until},
     replicated::{ok, work},
 };
 
@@ -218,15 +218,53 @@ fn sought_jobs_are_counted_apart_and_hold_up_no_plain_discard() {
     worker.signal("-CONT");
 }
 
+#[cfg(target_os = "linux")]
+#[test]
+fn listeners_of_a_subject_share_one_copy_of_a_message() {
+    const LISTENERS: usize = 60;
+    const SIZE: usize = 900_000;
+
+    let cluster = Cluster::start();
+    let at = free_addresses::<1>().remove(0);
+    let node = start_api(&cluster, &at);
+    let peak_bytes = || {
+        let status = fs::read_to_string(format!("/proc/{}/status", node.child.id())).unwrap();
+        let (_, rest) = status.split_once("VmHWM:").unwrap();
+        rest.split_whitespace().next().unwrap().parse::<usize>().unwrap() << 10
+    };
+
+    let authorization = format!("authorization: Bearer {TOKEN}\r\n");
+    let mut listeners = Vec::new();
+    for _ in 0..LISTENERS {
+        let mut lines = get_with(&at, "/channels/news/events?subject=all", &authorization);
+        assert!(lines.any(|line| line == ": listening"));
+        listeners.push(lines);
+    }
+
+    let before = peak_bytes();
+    ok(&cluster, "send news --broadcast --subject all", &"x".repeat(SIZE));
+    for lines in &mut listeners {
+        assert!(lines.any(|line| line.len() > SIZE));
+    }
+
+    let copies = peak_bytes().saturating_sub(before) / SIZE;
+    assert!(copies < LISTENERS / 3, "the node has grown by {copies} times the message");
+}
+
+/// Starts a node that joins, and serves the API at this address.
+fn start_api(cluster: &Cluster, at: &str) -> Process {
+    let mut program = cluster.program();
+    program.args(["node", "--http", at, "--listen", "127.0.0.1:0"]);
+    program.args(["--cluster", "test", "--peers", &cluster.founder]);
+    program.env("DCHAN_HTTP_TOKEN", TOKEN);
+    cluster.spawn_with(&mut program, Stdio::null(), Stdio::null()).ready()
+}
+
 #[test]
 fn a_listener_is_told_that_its_node_was_out_of_the_cluster() {
     let cluster = Cluster::start();
     let at = free_addresses::<1>().remove(0);
-    let mut program = cluster.program();
-    program.args(["node", "--http", &at, "--listen", "127.0.0.1:0"]);
-    program.args(["--cluster", "test", "--peers", &cluster.founder]);
-    program.env("DCHAN_HTTP_TOKEN", TOKEN);
-    let node = cluster.spawn_with(&mut program, Stdio::null(), Stdio::null()).ready();
+    let node = start_api(&cluster, &at);
 
     let authorization = format!("authorization: Bearer {TOKEN}\r\n");
     let mut lines = get_with(&at, "/channels/bulletins/events", &authorization);

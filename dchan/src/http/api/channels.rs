@@ -18,10 +18,12 @@ use tokio::{
 
 use super::{
     JsonBody, Params, Problem, json,
-    listener::{CAPACITY, GAP, KEEP_ALIVE, KEEP_ALIVE_INTERVAL, answer_with, message_event},
+    listener::{GAP, KEEP_ALIVE, KEEP_ALIVE_INTERVAL, answer_with, message_event},
 };
 use crate::http::answers::Answer;
 
+/// The buffer of a listener, in bytes.
+const CAPACITY: usize = 1 << 20;
 /// How long a broadcast waits for connections to the receivers in the membership view.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 

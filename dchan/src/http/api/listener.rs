@@ -8,8 +8,6 @@ use futures::{Stream, StreamExt, stream};
 
 use crate::http::answers::{Answer, event_stream};
 
-/// The buffer of a listener, in bytes.
-pub(super) const CAPACITY: usize = 1 << 20;
 /// A comment, which shows proxies that the stream is alive, and shows the server whether the listener still is.
 pub(super) const KEEP_ALIVE: Bytes = Bytes::from_static(b":\n\n");
 /// Stands wherever a listener may have missed messages, and their number is unknown.

@@ -1,6 +1,7 @@
 //! The API for programs in other languages: pushing, publishing, sending, calling and listening.
 //! `openapi.json` describes it.
 
+mod backlog;
 #[cfg(feature = "queue")]
 mod batches;
 mod body;
@@ -98,6 +99,11 @@ impl Api {
     /// Closes the names that requests with a subject have opened, each when it is idle. Never returns.
     pub(super) async fn close_idle_names(&self) {
         self.subjects.close_idle().await;
+    }
+
+    /// Waits until the subscribers that can be reached have what requests have published.
+    pub(super) async fn flush_published(&self) {
+        self.subjects.flush().await;
     }
 
     /// Returns whether a request for this path goes to the API, even if the API is off or has no such route.

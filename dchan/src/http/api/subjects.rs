@@ -6,17 +6,19 @@ use bytes::Bytes;
 use dchan_core::{
     Headers, Namespace, Node, OpenError, RecvError, Subjects,
     internal::{check_pattern, check_subject},
-    subjects::{HEADER, PublishError, Subscription},
+    subjects::{HEADER, PublishError},
 };
-use dchan_report::internal::{JsonLine, WithTextForms};
-use futures::stream;
+use futures::{StreamExt, future::join_all, stream};
 use hyper::StatusCode;
 use serde_json::json;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tracing::warn;
 
 use super::{
-    JsonBody, Problem, json,
-    listener::{CAPACITY, GAP, KEEP_ALIVE, KEEP_ALIVE_INTERVAL, answer_with},
+    JsonBody, Problem,
+    backlog::{Backlog, SharedJson},
+    json,
+    listener::{GAP, KEEP_ALIVE, KEEP_ALIVE_INTERVAL, answer_with},
     open_names::{NameInUse, OpenNames},
 };
 use crate::http::{answers::Answer, connections::Exchange};
@@ -24,13 +26,11 @@ use crate::http::{answers::Answer, connections::Exchange};
 /// How often the names are checked for idle ones.
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
-type AnyValue = WithTextForms<JsonLine>;
-
 /// The names that the API has open. Those for publishing are apart, so that a node without listeners receives nothing.
 #[derive(Debug)]
 pub(super) struct OpenSubjects {
     for_publishing: OpenNames<Subjects<JsonBody>>,
-    for_listening: OpenNames<Subjects<AnyValue>>,
+    for_listening: OpenNames<Subjects<SharedJson>>,
 }
 
 impl OpenSubjects {
@@ -91,15 +91,28 @@ impl OpenSubjects {
         let opening = node.subjects(name.as_str());
         let (subjects, in_use) = open(&self.for_listening, name, opening, within).await?;
         let subscription = subjects.subscribe(pattern).map_err(Problem::unavailable)?;
-        let subscription = subscription.capacity_bytes(CAPACITY);
+        let backlog = Backlog::new(subscription);
 
         // The stream owns the subscription, the name and the permit, so all are released when the client leaves.
         let held = (in_use, permit);
-        let events = stream::unfold((subscription, held), async |(mut subscription, held)| {
-            let event = next_event(&mut subscription).await?;
-            Some((event, (subscription, held)))
+        let events = stream::unfold((backlog, held), async |(mut backlog, held)| {
+            let pieces = next_event(&mut backlog).await?;
+            Some((stream::iter(pieces), (backlog, held)))
         });
-        Ok(answer_with(events))
+        Ok(answer_with(events.flatten()))
+    }
+
+    /// Waits until the subscribers that can be reached have what was published. A publish is answered before that, and
+    /// a shutdown alone would give them less than a second.
+    pub(super) async fn flush(&self) {
+        let names = self.for_publishing.handles();
+        let results = join_all(names.iter().map(Subjects::flush)).await;
+
+        for (subjects, result) in names.iter().zip(results) {
+            if let Err(error) = result {
+                warn!(name = %subjects.name(), %error, "messages that were published over HTTP may be lost");
+            }
+        }
     }
 
     /// Closes each name when it has been idle for long enough. Never returns.
@@ -127,21 +140,20 @@ async fn open<T>(
     })?
 }
 
-/// Waits for what a listener gets next: a message, a gap, or a comment that keeps the stream alive. Returns `None` when
-/// the node has stopped.
-async fn next_event(subscription: &mut Subscription<AnyValue>) -> Option<Bytes> {
-    let message = match timeout(KEEP_ALIVE_INTERVAL, subscription.recv()).await {
+/// Waits for what a listener gets next: a message, a gap, or a comment that keeps the stream alive. Returns it in pieces,
+/// so that all listeners share the value, or `None` when the node has stopped.
+async fn next_event(backlog: &mut Backlog) -> Option<Vec<Bytes>> {
+    let message = match timeout(KEEP_ALIVE_INTERVAL, backlog.recv()).await {
         Ok(Ok(message)) => message,
         // A message that cannot be turned into JSON counts as missed.
-        Ok(Err(RecvError::Gap | RecvError::Undecodable { .. })) => return Some(GAP),
+        Ok(Err(RecvError::Gap | RecvError::Undecodable { .. })) => return Some(vec![GAP]),
         Ok(Err(_)) => return None,
-        Err(_elapsed) => return Some(KEEP_ALIVE),
+        Err(_elapsed) => return Some(vec![KEEP_ALIVE]),
     };
 
     // As JSON, neither the subject nor the value has a line break, which would end the event.
     let start = format!("data: {{\"subject\":{},\"value\":", json!(message.subject()));
-    let WithTextForms(JsonLine(value)) = message.value();
-    Some([start.as_bytes(), value, b"}\n\n"].concat().into())
+    Some(vec![start.into(), message.to_bytes(), Bytes::from_static(b"}\n\n")])
 }
 
 /// Checks a pattern in which each space may have been typed as `+`.
