@@ -70,12 +70,17 @@ impl Publisher {
         Ok(())
     }
 
-    /// Waits until all copies are settled, or none has been for [`PROGRESS_TIMEOUT`]. A shutdown would give a subscriber
-    /// less than a second, however steadily it takes its copies.
+    /// Waits until the receivers that can be reached have their copies. A shutdown would give those that may miss some
+    /// less than a second, however steadily they take them.
     pub(crate) async fn wait_until_taken(&self) {
-        // This waits only for plain receivers. It fails if some copies were lost, which the ledger shows anyway.
-        let _lost = self.subjects.flush().await;
+        // The two run together, so that a silent receiver is waited for only once. The flush fails if some copies were
+        // lost, which the ledger shows anyway.
+        let (_lost, ()) = tokio::join!(self.subjects.flush(), self.wait_while_copies_settle());
+    }
 
+    /// Waits until all copies are settled, or none has been for [`PROGRESS_TIMEOUT`]. Unlike a flush, this includes those
+    /// for receivers with `may_miss`.
+    async fn wait_while_copies_settle(&self) {
         let mut in_flight = self.ledger().in_flight;
         let mut last_progress = Instant::now();
         while in_flight > 0 && last_progress.elapsed() < PROGRESS_TIMEOUT {
