@@ -210,6 +210,11 @@ impl ReceiverId {
     /// Added instead for the receiver of subjects, which may miss broadcasts and would drop any other message.
     pub(crate) const SUBJECTS: u64 = 3 << 40;
 
+    /// The counter of a process's receiver for the answers of its calls.
+    pub(crate) const ANSWERS: u64 = u64::MAX;
+    /// The counter of a process's service for the greetings of subjects.
+    pub(crate) const GREETINGS: u64 = u64::MAX - 4;
+
     /// Whether the id says that the receiver may miss broadcasts.
     pub(crate) fn says_may_miss(self) -> bool {
         self.counter / Self::MAY_MISS == 1 || self.takes_only_broadcasts()
@@ -217,6 +222,11 @@ impl ReceiverId {
 
     pub(crate) fn takes_only_broadcasts(self) -> bool {
         self.counter / Self::MAY_MISS == Self::SUBJECTS / Self::MAY_MISS
+    }
+
+    /// Whether subjects keep a lane to this receiver open, even while they have nothing to send (rule `link-idle`).
+    pub(crate) fn serves_subjects(self) -> bool {
+        self.takes_only_broadcasts() || matches!(self.counter, Self::GREETINGS | Self::ANSWERS)
     }
 }
 

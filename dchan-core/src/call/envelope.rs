@@ -14,8 +14,6 @@ use crate::{Boot, Namespace, NamespaceError, ReceiverId, config::SizeLimit, inbo
 // The receivers for answers and those of node services have fixed numbers at the top of the range. Node service N has
 // the number `u64::MAX - 1 - N`, so the 256 services lie between the two receivers for answers.
 
-/// The number of the receiver for answers.
-const ANSWER_RECEIVER: u64 = u64::MAX;
 /// The numbers of the node services 255 to 32, whose requests and answers may be [large](SizeLimit::Large).
 const LARGE_SERVICES: RangeInclusive<u64> = u64::MAX - 256..=u64::MAX - 33;
 /// The number of the receiver for large answers.
@@ -264,7 +262,7 @@ pub(crate) fn service(name: &str) -> Result<Namespace, NamespaceError> {
 /// `None`, because the name of that channel is valid for every process.
 pub(super) fn answers_of(process: Boot) -> Option<(Namespace, ReceiverId)> {
     let name = Namespace::new(&format!("{}answers/{process}", Namespace::INTERNAL)).ok()?;
-    Some((name, ReceiverId { boot: process, counter: ANSWER_RECEIVER }))
+    Some((name, ReceiverId { boot: process, counter: ReceiverId::ANSWERS }))
 }
 
 /// Like [`answers_of`], for the answers with this limit. Large ones have a receiver of their own, so that

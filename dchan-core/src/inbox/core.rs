@@ -102,6 +102,11 @@ impl Core {
         self.kind = ReceiverKind::MayMiss;
     }
 
+    /// Makes this the inbox of subjects (rule `credit-subjects`). Call this before any lane is opened.
+    pub(crate) fn set_for_subjects(&mut self) {
+        self.lanes.window.set_for_subjects();
+    }
+
     /// Returns the kind of receiver.
     pub(crate) fn kind(&self) -> ReceiverKind {
         self.kind

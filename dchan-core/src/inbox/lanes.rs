@@ -254,6 +254,8 @@ impl Lanes {
             self.send_credit(account);
         } else if self.window.has_full_ack_batch(account) {
             self.ack_soon(account);
+        } else if self.window.is_for_subjects() {
+            self.piggyback_ack(account);
         }
         true
     }
@@ -354,6 +356,7 @@ impl Lanes {
         let mut due: Vec<_> = repeated.into_iter().map(Control::Report).collect();
 
         if lane.inbound.is_attached(connection) {
+            self.window.renew_early(account);
             // The credit acknowledges the arrival of jobs, and new reports may name only acknowledged jobs.
             due.push(Control::Credit(self.credit_of(account, id)));
 
@@ -442,10 +445,15 @@ impl Lanes {
     /// Adds the scheduled acknowledgements to the next frame for each sending node, which is usually the application's
     /// reply. They stay scheduled, so they are sent at once if the application asks for more messages before that.
     pub(super) fn piggyback_pending_acks(&mut self) {
-        for &account in &self.pending_acks {
-            if let Some(CreditRoute { upstream, connection, lane }) = self.credit_route(account) {
-                self.effects.push(Effect::PiggybackCredit(upstream, connection, lane));
-            }
+        for index in 0..self.pending_acks.len() {
+            self.piggyback_ack(self.pending_acks[index]);
+        }
+    }
+
+    /// Adds the acknowledgement of a lane to the next frame for its sending node, which is a heartbeat at the latest.
+    fn piggyback_ack(&mut self, account: AccountId) {
+        if let Some(CreditRoute { upstream, connection, lane }) = self.credit_route(account) {
+            self.effects.push(Effect::PiggybackCredit(upstream, connection, lane));
         }
     }
 
@@ -470,7 +478,8 @@ impl Lanes {
 
         // Choose the lane whose connection provides the heartbeat.
         let has_reports = is_worker && !self.pending_acks.is_empty();
-        let lane = match unsettled {
+        // The receiver of subjects finishes each batch without delay, and acknowledges it then.
+        let lane = match unsettled.filter(|_| !self.window.is_for_subjects()) {
             // The receiver takes messages without the lock, and may not come back before the end of its batch. Until
             // then, only a flush finds the messages that it has taken.
             Some(account) => self.open.get(&account),

@@ -278,6 +278,14 @@ impl Outbound {
         }
     }
 
+    /// Whether the lane cannot go on without its receiver, or has so much in flight that it soon cannot. The silence of
+    /// that receiver must then be noticed quickly.
+    pub(crate) fn awaits_receiver(&self) -> bool {
+        let is_flushing = self.settled < self.signals.flush_below;
+        let is_opening_or_ending = !self.is_attached() || self.signals.stopping;
+        is_flushing || is_opening_or_ending || self.is_overdrawn() || !self.has_few_unsettled()
+    }
+
     // ---- contents ----
 
     /// Whether the lane is idle and holds more memory than an idle lane needs.

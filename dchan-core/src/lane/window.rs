@@ -38,7 +38,7 @@ use litemap::LiteMap;
 
 use self::{
     account::{Account, Reclaim},
-    division::{Division, MAX_STANDING, MAX_STANDING_FOR_ANSWERS},
+    division::{Division, MAX_LARGE_STANDING, MAX_STANDING},
     large::LargeMessages,
     permits::Overdrafts,
     server::Server,
@@ -91,6 +91,8 @@ pub(crate) struct Window {
     largest: u64,
     /// The receiver is a worker. It grants message credit only to lanes in which a message is waiting: see [`worker`].
     is_worker: bool,
+    /// The receiver is that of subjects, which has many light senders, and takes each message as soon as it arrives.
+    is_for_subjects: bool,
     /// Set if the worker answers calls.
     server: Option<Box<Server>>,
 }
@@ -140,6 +142,7 @@ impl Window {
             next_id: 0,
             largest: MAX_CAPACITY_BYTES,
             is_worker: false,
+            is_for_subjects: false,
             server: None,
         }
     }
@@ -148,6 +151,15 @@ impl Window {
     #[must_use]
     pub(crate) fn largest(self, largest: u64) -> Self {
         Self { largest: largest.min(MAX_CAPACITY_BYTES), ..self }
+    }
+
+    /// Makes this the window of a receiver of subjects (rule `credit-subjects`). Call this before any lane is added.
+    pub(crate) fn set_for_subjects(&mut self) {
+        self.is_for_subjects = true;
+    }
+
+    pub(crate) fn is_for_subjects(&self) -> bool {
+        self.is_for_subjects
     }
 
     /// Returns the receiver's buffer capacity.
@@ -533,8 +545,8 @@ impl Window {
         let has_headroom = self.attached > 1 || (is_large && !self.is_worker);
 
         let takes_answers = self.min_shares > 1 && !self.is_worker;
-        let max_standing = if takes_answers {
-            MAX_STANDING_FOR_ANSWERS
+        let max_standing = if takes_answers || self.is_for_subjects {
+            MAX_LARGE_STANDING
         } else {
             MAX_STANDING
         };
@@ -588,6 +600,27 @@ impl Window {
         };
         account.acked = account.taken;
         account.granted
+    }
+
+    /// Fills up the standing credit of a lane to a receiver of subjects, because its limit is about to be announced anyway.
+    /// A light sender then needs no frame for the renewal.
+    pub(crate) fn renew_early(&mut self, id: AccountId) {
+        if !self.is_for_subjects || self.has_credit_waiters() {
+            return;
+        }
+        let Some(account) = self.accounts.get(&id) else {
+            return;
+        };
+
+        let lacking = self.division.standing.saturating_sub(account.used());
+        let is_free = lacking.min(self.free_credit()) == lacking;
+        if is_free
+            && account.can_use_credit()
+            && !account.is_asked()
+            && !account.is_short_of_bytes()
+        {
+            self.change(id, |account| account.grant(lacking));
+        }
     }
 
     /// Returns how many `Reclaim`s the caller must send, behind the limit that it has just announced. If there are any,

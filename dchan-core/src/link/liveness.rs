@@ -55,6 +55,8 @@ impl Liveness {
         if self.silent_periods >= dead_after {
             PeerHealth::Dead
         } else if self.silent_periods >= suspect_after {
+            // The peer stays suspect if the periods become short.
+            self.silent_periods = self.silent_periods.max(self.suspect_after);
             PeerHealth::Suspect
         } else {
             PeerHealth::Alive
@@ -76,5 +78,14 @@ mod tests {
         assert_eq!(liveness.on_heartbeat(true, false), Alive);
         let verdicts: Vec<_> = (0..3).map(|_| liveness.on_heartbeat(false, true)).collect();
         assert_eq!(verdicts, [Alive, Suspect, Dead]);
+    }
+
+    #[test]
+    fn a_suspect_peer_stays_so_when_its_connection_is_no_longer_idle() {
+        let millis = Duration::from_millis;
+        let mut liveness = Liveness::new(millis(250), millis(2000), millis(3000));
+        assert_eq!(liveness.on_heartbeat(false, true), PeerHealth::Alive);
+        assert_eq!(liveness.on_heartbeat(false, true), PeerHealth::Suspect);
+        assert_eq!(liveness.on_heartbeat(false, false), PeerHealth::Suspect);
     }
 }

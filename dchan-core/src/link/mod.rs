@@ -5,6 +5,7 @@
 //! of a `session` then serve it. All that is sent passes through the `outbox`, in which `fair_queue` chooses the next
 //! lane and `flow` limits the bytes in flight.
 
+mod alert;
 mod error;
 mod fair_queue;
 mod flow;
@@ -20,6 +21,7 @@ mod session;
 mod side;
 
 pub(crate) use self::repeats::on_messages_for_task;
+pub(crate) use alert::{Alert, AlertGuard};
 pub(crate) use error::ProtocolError;
 pub(crate) use handshake::{HandshakeError, exchange_hello, expect_hello, refuse, welcome};
 pub(crate) use inline_task::InlineTask;

@@ -12,6 +12,7 @@
 
 mod backpressure;
 mod control_queue;
+mod pace;
 mod queues;
 mod writer;
 
@@ -180,7 +181,7 @@ impl Outbox {
 
     /// As [`send_credit`](Self::send_credit), but does not wake the writer. The credit goes with whatever is sent next.
     pub(crate) fn piggyback_credit(&self, lane: LaneId) {
-        self.queues.lock().send_credit(lane);
+        self.queues.lock().piggyback_credit(lane);
     }
 
     /// Queues complete frames: requests, responses, and confirmations of closed lanes.
@@ -226,9 +227,12 @@ impl Outbox {
         let mut queues = self.queues.lock();
 
         // Only one lone message is sent at once for each time that the peer has sent something, so the swap uses the
-        // permission up. Further messages are bulk traffic, possibly over many lanes.
+        // permission up. Further messages are bulk traffic, possibly over many lanes, unless they are far apart.
         let is_alone = lone && queues.deferred.is_empty() && !self.batches_replies.load(Relaxed);
-        if is_alone && self.may_send_at_once.swap(false, Relaxed) {
+        let is_at_once = is_alone
+            && (self.may_send_at_once.swap(false, Relaxed) || queues.pace.is_sparse(self.began));
+        if is_at_once {
+            queues.pace.expect_more();
             queues.ready.push(lane);
             self.backpressure.set_lanes(queues.lanes());
             return queues.take_over_writer();
@@ -253,6 +257,7 @@ impl Outbox {
     /// Keeps the next lone message from being sent at once, because its task is about to add more.
     pub(crate) fn expect_more(&self) {
         self.may_send_at_once.store(false, Relaxed);
+        self.queues.lock().pace.expect_more();
     }
 
     /// Records how many frames arrived from the peer in one batch. After any batch, the next lone message is sent at

@@ -17,7 +17,7 @@ use std::{
 use tokio::{sync::Notify, task::coop::consume_budget};
 
 use super::{
-    Outbox, PeerHealth, ProtocolError, Side,
+    Alert, Outbox, PeerHealth, ProtocolError, Side,
     flow::ACK_INTERVAL_BYTES,
     heartbeat_schedule::HeartbeatSchedule,
     liveness::Liveness,
@@ -107,11 +107,11 @@ pub(crate) trait Endpoint: Send + Sync + 'static {
     /// Creates the next heartbeat.
     fn heartbeat(&self) -> Heartbeat;
 
-    /// Whether no channel uses the connection in either direction, so that heartbeats may be less frequent.
+    /// Whether neither node waits for the other, so that heartbeats may be less frequent.
     fn is_idle(&self) -> bool;
 
-    /// Notified when a channel starts to use the connection.
-    fn used(&self) -> &Notify;
+    /// Wakes the monitor when the connection ceases to be idle.
+    fn alert(&self) -> &Alert;
 
     /// Appends the credit and job outcomes of these incoming lanes to `controls`. The caller must send them, because
     /// they count as reported from now on. Lanes that are not attached to this connection are skipped.
@@ -228,12 +228,12 @@ impl Session {
             let factor = if is_idle { IDLE_HEARTBEAT_FACTOR } else { 1 };
             schedule.set_period(period * factor);
 
-            // The long period of an idle connection is cut short when a channel starts to use the connection.
+            // The long period of an idle connection is cut short when either node begins to wait for the other.
             let is_silent = health != PeerHealth::Alive;
             let was_cut_short = tokio::select! {
                 biased;
                 () = schedule.next(&self.activity.wake_monitor, is_silent) => false,
-                () = self.endpoint.used().notified(), if is_idle => true,
+                () = self.wait_until_used(), if is_idle => true,
             };
             if was_cut_short {
                 schedule.restart();
@@ -263,6 +263,14 @@ impl Session {
                 return error.into();
             }
             self.send_heartbeat();
+        }
+    }
+
+    /// Waits until the connection is no longer idle.
+    async fn wait_until_used(&self) {
+        // A notification may be left from the time before the connection became idle.
+        while self.endpoint.is_idle() {
+            self.endpoint.alert().woken().await;
         }
     }
 

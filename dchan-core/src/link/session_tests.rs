@@ -65,7 +65,7 @@ impl Endpoint for Nothing {
         false
     }
 
-    fn used(&self) -> &Notify {
+    fn alert(&self) -> &Alert {
         unreachable!("it is not idle")
     }
 

@@ -64,9 +64,11 @@ pub enum NodeService {
     QueueHistory = 64,
 }
 
+const _: () = assert!(NodeService::Greetings.receiver_in(Boot(0)).counter == ReceiverId::GREETINGS);
+
 impl NodeService {
     /// Returns the id of this service's receiver in a process. The highest counter is reserved for the receiver of replies.
-    pub(super) fn receiver_in(self, process: Boot) -> ReceiverId {
+    pub(super) const fn receiver_in(self, process: Boot) -> ReceiverId {
         ReceiverId { boot: process, counter: u64::MAX - 1 - self as u64 }
     }
 

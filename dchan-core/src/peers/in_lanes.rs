@@ -99,6 +99,11 @@ impl InLanes {
         self.open_count
     }
 
+    /// The receivers that have open lanes.
+    pub(super) fn receivers(&self) -> impl Iterator<Item = ReceiverId> {
+        self.open_by_receiver.keys().copied()
+    }
+
     /// The number of closed lanes whose end the peer has not confirmed.
     pub(super) fn tombstone_count(&self) -> usize {
         self.entries.len() - self.open_count

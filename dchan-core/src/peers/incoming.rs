@@ -23,7 +23,7 @@ use super::{
     log::PeerLog,
 };
 use crate::{
-    Breach, LaneId, NodeId,
+    Breach, LaneId, NodeId, ReceiverId,
     changes::Changes,
     id::{ConnectionNumber, JobOrigin},
     inbox::{AckUrgency, Inbox, LostSender, Source, Upstream},
@@ -105,6 +105,11 @@ impl IncomingLanes {
     pub(super) fn counts(&self) -> LaneCounts {
         let table = self.table.lock();
         LaneCounts { open: table.lanes.open_count(), tombstones: table.lanes.tombstone_count() }
+    }
+
+    /// Whether an open lane leads to a receiver that meets `condition`.
+    pub(super) fn has_lane_to(&self, condition: impl Fn(ReceiverId) -> bool) -> bool {
+        self.table.lock().lanes.receivers().any(condition)
     }
 
     /// Whether `connection` has led to the peer's present process, even if that connection has ended.

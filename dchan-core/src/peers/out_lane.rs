@@ -42,7 +42,7 @@ use crate::{
     budget::{Allowance, Budget},
     id::ConnectionNumber,
     lane::{Outbound, ReceiptCell, Returned},
-    link::Outbox,
+    link::{Alert, Outbox},
     wire::ReceiverKind,
 };
 
@@ -107,6 +107,8 @@ pub(crate) struct OutLane {
     /// Gives the version of the view that the lane announces before its next message, so that the peer's broadcasts do
     /// not miss a new receiver that has caused the message (rule `broadcast-view-version`).
     view_sync: Arc<ViewSync>,
+    /// The peer's alert, if the lane leaves its connection idle (rule `link-alert`).
+    alert: Option<Arc<Alert>>,
 }
 
 /// The part of a lane that its lock guards.
@@ -207,6 +209,7 @@ impl OutLane {
             ahead: Ahead::default(),
             known_load: KnownLoad::default(),
             view_sync: shared.view_sync.clone(),
+            alert: lane.receiver.serves_subjects().then(|| peer.alert.clone()),
             state: Mutex::new(OutLaneState {
                 counted: CountedCredit::default(),
                 attachment: Attachment::default(),
@@ -236,6 +239,11 @@ impl OutLane {
     /// closed (rule `link-presumed-gone`).
     pub(crate) fn is_lost(&self) -> bool {
         self.peer().is_some_and(|peer| peer.is_lost())
+    }
+
+    /// Whether the lane [waits](Outbound::awaits_receiver) for its receiver, or may do so as it is busy with encoding.
+    pub(super) fn awaits_receiver(&self) -> bool {
+        self.state.try_lock().is_none_or(|state| state.lane.awaits_receiver())
     }
 
     /// Whether the lane leads to the receiver of a private channel.
@@ -275,6 +283,11 @@ impl OutLane {
     pub(crate) fn update<R>(self: &Arc<Self>, update: impl FnOnce(&mut OutLaneState) -> R) -> R {
         let mut state = self.lock_for_change();
         let result = update(&mut state);
+        if let Some(alert) = &self.alert
+            && state.lane.awaits_receiver()
+        {
+            alert.raise();
+        }
         self.queue(&mut state);
         result
     }

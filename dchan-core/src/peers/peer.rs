@@ -91,9 +91,9 @@ use super::{
     tree::PeerStreams,
 };
 use crate::{
-    Addr, Ask, Boot, Held, NodeEntry, NodeId, PeerInfo,
+    Addr, Ask, Boot, Held, Namespace, NodeEntry, NodeId, PeerInfo, ReceiverId,
     id::ConnectionNumber,
-    link::Outbox,
+    link::{Alert, AlertGuard, Outbox},
     metrics::{PeerCounters, PeerMetrics},
     wire::Hello,
 };
@@ -135,8 +135,8 @@ pub(crate) struct Peer {
 
     /// Notified when the membership view has a new entry for the peer: its address may have changed.
     listed: Notify,
-    /// Notified when either node begins to use a connection that was idle.
-    used: Notify,
+    /// Raised when this node begins to wait for the peer. The lanes to it share this.
+    pub(super) alert: Arc<Alert>,
     /// Notified when a lane is removed, for a shutdown that waits for the end of all lanes.
     fewer_lanes: Arc<Notify>,
 }
@@ -193,7 +193,7 @@ impl Peer {
             forward_dials: ForwardDials::default(),
             relay_requests: RelayRequests::default(),
             listed: Notify::new(),
-            used: Notify::new(),
+            alert: Arc::default(),
             fewer_lanes,
         })
     }
@@ -393,18 +393,47 @@ impl Peer {
         !state.lost_jobs().is_empty() || self.incoming.has_late_jobs()
     }
 
-    /// Whether there are open lanes from or to the peer.
-    fn has_lanes(&self) -> bool {
-        let has_outgoing = !self.state.lock().outgoing().is_empty();
-        has_outgoing || self.incoming.counts().open > 0
+    /// Has the peer's silence noticed within `times.suspect` for as long as the result lives, even if the connection has
+    /// only the lanes of subjects.
+    pub(crate) fn keep_alert(&self) -> AlertGuard {
+        self.alert.hold()
     }
 
-    /// Called when a lane was opened. Ends the slow heartbeats of an idle connection, because both nodes must detect
-    /// each other's silence quickly from now on.
-    fn on_used(&self) {
-        if self.state.lock().heartbeats().sent_idle() {
-            self.used.notify_one();
+    /// Whether the lanes from or to the peer need frequent heartbeats (rules `link-idle` and `link-alert`).
+    fn has_busy_lanes(&self) -> bool {
+        let has_incoming = self.incoming.counts().open > 0;
+        let state = self.state.lock();
+        if !has_incoming && state.outgoing().is_empty() {
+            return false;
         }
+
+        // If the heartbeats became rare while the peer is silent, it would take long to find out what has become of it.
+        if state.link().is_suspect() || state.heartbeats().awaits_reply() {
+            return true;
+        }
+
+        let has_had_calls = state.has_had_calls();
+        let is_channel = |receiver: ReceiverId| {
+            !receiver.serves_subjects()
+                || (has_had_calls && receiver.counter == ReceiverId::ANSWERS)
+        };
+        if state.outgoing().receivers().any(is_channel) {
+            return true;
+        }
+        let outgoing = state.outgoing().all();
+        drop(state);
+
+        self.incoming.has_lane_to(is_channel) || outgoing.iter().any(|lane| lane.awaits_receiver())
+    }
+
+    /// Called when a lane from or to the peer was opened. Ends the slow heartbeats of an idle connection, because both
+    /// nodes may have to detect each other's silence quickly from now on.
+    fn on_lane_opened(&self, namespace: &Namespace, receiver: ReceiverId) {
+        let is_for_calls = namespace.is_service() || namespace.is_private();
+        if is_for_calls && !receiver.serves_subjects() {
+            self.state.lock().on_calls();
+        }
+        self.alert.raise();
     }
 
     /// Publishes the state of the connection to the membership, if the peer was ever connected.

@@ -156,7 +156,7 @@ impl PeerRequests {
     }
 
     /// Returns how busy the request lane has been since the last call, in frames. Each heartbeat decides by this
-    /// whether a connection without lanes is idle.
+    /// whether the connection is idle.
     pub(super) fn take_recent_frames(&self) -> u32 {
         std::mem::take(&mut self.table.lock().recent_frames)
     }
@@ -195,7 +195,7 @@ struct Partial {
 }
 
 impl RequestTable {
-    /// Counts a frame of the request lane. The count is not taken while the peer has lanes, which may be for years.
+    /// Counts a frame of the request lane.
     fn count_frame(&mut self) {
         self.recent_frames = self.recent_frames.saturating_add(1);
     }

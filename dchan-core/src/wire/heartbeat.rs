@@ -16,7 +16,7 @@ pub(crate) struct Heartbeat {
     pub(crate) echo: Option<(u64, u64)>,
     /// The version of the sending node's membership view.
     pub(crate) version: Version,
-    /// No channel uses this connection. While both nodes say so, heartbeats are less frequent.
+    /// The sending node waits for nothing in this connection. While both nodes say so, heartbeats are less frequent.
     pub(crate) is_idle: bool,
 }
 

@@ -9,8 +9,9 @@ use crate::lane::{ACK_BATCH, LEAST_CREDIT, Volume};
 
 /// The most standing credit of a lane. It is renewed when half of it is used, so a light sender never runs out.
 pub(super) const MAX_STANDING: Volume = Volume { messages: 16, bytes: 4096 };
-/// The same for the far larger receiver of answers. A renewal then costs no frame beyond that of the acknowledgement.
-pub(super) const MAX_STANDING_FOR_ANSWERS: Volume =
+/// The same for the receivers of answers and of subjects. A renewal then costs no frame beyond that of the
+/// acknowledgement.
+pub(super) const MAX_LARGE_STANDING: Volume =
     Volume { messages: 2 * ACK_BATCH.messages, bytes: 2 * ACK_BATCH.bytes };
 /// The lanes get more standing credit than the least only within this fraction of the capacity.
 const STANDING_DIVISOR: u64 = 8;

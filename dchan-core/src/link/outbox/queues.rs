@@ -6,7 +6,7 @@ use std::{
     task::Waker,
 };
 
-use super::{Backpressure, ReadyLane};
+use super::{Backpressure, ReadyLane, pace::Pace};
 use crate::{
     FrameBatch, LaneId,
     link::{
@@ -23,6 +23,8 @@ pub(super) struct Queues {
     pub(super) control_bytes: usize,
     /// Incoming lanes whose new credit must be sent to their sending node.
     pub(super) credit_due: Vec<LaneId>,
+    /// The credit of a lane in `credit_due` must not wait until something else is sent.
+    pub(super) is_credit_urgent: bool,
     /// Complete frames: requests, answers, and final frames of closed lanes.
     pub(super) frames: FrameBatch,
     pub(super) ready: FairQueue<Arc<dyn ReadyLane>>,
@@ -31,6 +33,7 @@ pub(super) struct Queues {
     /// Lanes that take no messages until the connection has capacity again.
     pub(super) blocked_lanes: Vec<Weak<dyn ReadyLane>>,
     pub(super) flow: Flow,
+    pub(super) pace: Pace,
     /// The writer waits for work. Whoever clears this flag must wake or drive the writer.
     pub(super) is_writer_asleep: bool,
     /// Wakes the writer task while `is_writer_asleep` is set.
@@ -57,11 +60,13 @@ impl Queues {
             control: VecDeque::new(),
             control_bytes: 0,
             credit_due: Vec::new(),
+            is_credit_urgent: false,
             frames: FrameBatch::new(),
             ready: FairQueue::new(),
             deferred: Vec::new(),
             blocked_lanes: Vec::new(),
             flow: Flow::new(ceiling),
+            pace: Pace::default(),
             is_writer_asleep: false,
             waker: None,
             is_finishing: false,
@@ -87,6 +92,12 @@ impl Queues {
 
     /// Queues credit for the lane.
     pub(super) fn send_credit(&mut self, lane: LaneId) {
+        self.piggyback_credit(lane);
+        self.is_credit_urgent = true;
+    }
+
+    /// Queues credit for the lane, which gives the writer no work by itself.
+    pub(super) fn piggyback_credit(&mut self, lane: LaneId) {
         // A peer can make this node queue a lane often, so duplicates are removed before the list would grow.
         if self.credit_due.len() == self.credit_due.capacity() {
             self.credit_due.sort_unstable();
@@ -121,7 +132,7 @@ impl Queues {
     /// Data that must wait until the peer confirms earlier data does not count.
     pub(super) fn has_work(&self, backpressure: &Backpressure) -> bool {
         !self.control.is_empty()
-            || !self.credit_due.is_empty()
+            || self.is_credit_urgent
             || !self.frames.is_empty()
             || self.ready.has_next(self.flow.available(0))
             || (self.is_finishing && self.ready.is_empty())

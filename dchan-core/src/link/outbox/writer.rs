@@ -43,15 +43,16 @@ impl Queues {
 
     /// Whether control messages or credit wait to be sent, which go before all other frames.
     fn has_control(&self) -> bool {
-        !self.control.is_empty() || !self.credit_due.is_empty()
+        !self.control.is_empty() || self.is_credit_urgent
     }
 
     /// Moves all control messages and due credit to `control_queue`, which must be empty.
     fn take_control(&mut self, control_queue: &mut ControlQueue) {
-        if self.has_control() {
+        if self.has_control() || !self.credit_due.is_empty() {
             std::mem::swap(&mut self.control, &mut control_queue.controls);
             std::mem::swap(&mut self.credit_due, &mut control_queue.credit_due);
             self.control_bytes = 0;
+            self.is_credit_urgent = false;
         }
     }
 }
@@ -198,7 +199,9 @@ impl Outbox {
 
         let sent = batch.bytes() - lanes_start;
         if sent > 0 {
-            queues.flow.on_sent(sent as u64, self.began.elapsed());
+            let now = self.began.elapsed();
+            queues.flow.on_sent(sent as u64, now);
+            queues.pace.on_sent(messages, now);
         }
         self.backpressure.set_lanes(queues.lanes());
 

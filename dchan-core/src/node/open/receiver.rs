@@ -236,6 +236,9 @@ impl ReceiverOptions {
             if self.may_miss {
                 inbox.with(|core| core.set_may_miss());
             }
+            if self.is_for_subjects {
+                inbox.with(|core| core.set_for_subjects());
+            }
             if self.report_gaps {
                 inbox.missed.report(Gaps::All);
             } else if self.may_miss {

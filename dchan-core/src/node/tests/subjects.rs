@@ -1,6 +1,7 @@
 //! Subscriptions get the messages that match them, and nothing else disturbs them.
 
 mod gaps;
+mod idle_links;
 
 use std::{
     ops::Range,

@@ -523,6 +523,7 @@ impl Peer {
     pub(crate) async fn wait_until_lanes_have_ended(self: &Arc<Self>) {
         // Without a connection, only a dial shows whether the peer is gone.
         self.state.lock().on_shutdown();
+        let _alert = self.keep_alert();
         self.dial_if_wanted();
 
         let mut up = self.watch_up();

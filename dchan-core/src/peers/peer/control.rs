@@ -2,7 +2,7 @@
 //! the periodic work.
 //!
 //! A peer is *suspect* once it has been silent for `times.suspect`: its lanes then accept no new messages. A connection
-//! is *idle* while it has no lanes and few requests. If both nodes say so, heartbeats are less frequent.
+//! is *idle* while it has no busy lanes and few requests. If both nodes say so, heartbeats are less frequent.
 
 use std::{
     collections::VecDeque,
@@ -10,14 +10,14 @@ use std::{
 };
 
 use bytes::Bytes;
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::oneshot;
 use tracing::debug;
 
 use super::Peer;
 use crate::{
     Breach, Frame, LaneId, Question, Version,
     id::ConnectionNumber,
-    link::{Endpoint, PeerHealth, ProtocolError},
+    link::{Alert, Endpoint, PeerHealth, ProtocolError},
     peers::{SenderRequest, call_back::CallBackRequest, relay::RelayRequest, requests::Responder},
     wire::{Control, Heartbeat},
 };
@@ -129,7 +129,7 @@ impl Peer {
         let has_become_used = state.on_heartbeat_received(heartbeat, now);
         if has_become_used {
             // The peer has begun to use the connection, and expects frequent heartbeats again.
-            self.used.notify_one();
+            self.alert.wake_monitor();
         }
         drop(state);
 
@@ -270,22 +270,20 @@ impl Endpoint for Arc<Peer> {
 
     fn is_idle(&self) -> bool {
         let are_both_idle = self.state.lock().heartbeats().are_both_idle();
-        are_both_idle && !self.has_lanes()
+        are_both_idle && !self.alert.is_raised()
     }
 
-    fn used(&self) -> &Notify {
-        &self.used
+    fn alert(&self) -> &Alert {
+        &self.alert
     }
 
     /// Creates the next heartbeat. It echoes the time in the last heartbeat of the peer, which measures the round trip
     /// by it.
     fn heartbeat(&self) -> Heartbeat {
-        let is_idle = if self.has_lanes() {
-            false
-        } else {
-            let request_frames = self.requests.take_recent_frames();
-            request_frames <= MAX_IDLE_FRAMES
-        };
+        // The alert is lowered first, so that a lane which becomes busy after the check raises it again.
+        let is_alert = self.alert.take();
+        let request_frames = self.requests.take_recent_frames();
+        let is_idle = !is_alert && request_frames <= MAX_IDLE_FRAMES && !self.has_busy_lanes();
 
         let mut state = self.state.lock();
         state.on_heartbeat_sent(is_idle);
@@ -305,6 +303,11 @@ impl Endpoint for Arc<Peer> {
         controls: &mut VecDeque<Control>,
     ) {
         controls.extend(self.incoming.take_all_updates(connection, lanes));
+
+        // Other senders wait for the credit that a lane is asked to return.
+        if controls.iter().any(|control| matches!(control, Control::Reclaim(_))) {
+            self.alert.raise();
+        }
 
         // A job's handler may have opened a receiver, and the job's outcome may cause a broadcast
         // (rule `broadcast-view-version`).

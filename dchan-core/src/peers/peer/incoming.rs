@@ -76,8 +76,7 @@ impl Peer {
         }
         inbox.lane_opened.notify_one();
 
-        // An idle connection returns to frequent heartbeats.
-        self.on_used();
+        self.on_lane_opened(&attach.namespace, attach.receiver);
         if is_watched {
             // The receiver must learn when the peer's process ends. A closed port shows that only if it was open to
             // this node before, so the peer may be dialled once.
@@ -165,6 +164,7 @@ impl Upstream for Peer {
     }
 
     fn stop(&self, connection: ConnectionNumber, lane: LaneId) {
+        self.alert.raise();
         self.incoming.stop(connection, lane);
     }
 
@@ -189,7 +189,11 @@ impl Upstream for Peer {
     }
 
     fn flush_at_heartbeat(&self, inbox: &Weak<Inbox>) -> bool {
-        self.deferred.add_inbox(inbox, &self.current)
+        let is_added = self.deferred.add_inbox(inbox, &self.current);
+        // The flush also serves the inbox's lanes from other nodes, which must not wait for the heartbeat of an idle
+        // connection.
+        self.alert.raise();
+        is_added
     }
 }
 

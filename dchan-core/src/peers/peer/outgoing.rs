@@ -49,7 +49,7 @@ impl Peer {
         }
         drop(state);
 
-        self.on_used();
+        self.on_lane_opened(namespace, receiver);
         lane
     }
 

@@ -51,6 +51,9 @@ pub(super) struct PeerState {
     heartbeats: Heartbeats,
     detector: FailureDetector,
     wants: Wants,
+    /// A lane from or to the peer has led to a service or a private channel. The lanes for answers outlast such lanes,
+    /// and cannot tell whether anybody still waits for an answer.
+    has_had_calls: bool,
 }
 
 /// A task of which a peer has at most one at a time.
@@ -90,6 +93,10 @@ impl PeerState {
 
     pub(super) fn detector(&self) -> &FailureDetector {
         &self.detector
+    }
+
+    pub(super) fn has_had_calls(&self) -> bool {
+        self.has_had_calls
     }
 
     pub(super) fn is_running(&self, task: Task) -> bool {
@@ -296,6 +303,11 @@ impl PeerState {
     /// Records that this node creates a heartbeat, and whether it finds the connection idle.
     pub(super) fn on_heartbeat_sent(&mut self, is_idle: bool) {
         self.heartbeats.on_sent(is_idle);
+    }
+
+    /// Records that the lanes for answers may carry more than the replies to greetings.
+    pub(super) fn on_calls(&mut self) {
+        self.has_had_calls = true;
     }
 
     /// Records whether the peer is silent in `connection`. Returns whether that is a change. A peer becomes suspect

@@ -18,6 +18,8 @@ pub(in crate::peers) struct Heartbeats {
     received_idle: bool,
     /// This node found the connection idle when it created its last heartbeat.
     sent_idle: bool,
+    /// That heartbeat said that the connection is in use, and none has arrived since.
+    awaits_reply: bool,
 }
 
 /// The times of a heartbeat from the peer.
@@ -35,6 +37,7 @@ impl Heartbeats {
         self.version = heartbeat.version;
         self.last_received = Some(Received { sent: heartbeat.sent, arrived: now });
         self.received_idle = heartbeat.is_idle;
+        self.awaits_reply = false;
         if let Some(round_trip) = heartbeat.round_trip(now) {
             self.round_trip = Some(round_trip);
         }
@@ -43,6 +46,7 @@ impl Heartbeats {
     /// Records that this node creates a heartbeat, and whether it finds the connection idle.
     pub(super) fn on_sent(&mut self, is_idle: bool) {
         self.sent_idle = is_idle;
+        self.awaits_reply = !is_idle;
     }
 
     /// The [`Heartbeat::echo`] for a heartbeat that is sent at `now`. The peer measures the round trip by it.
@@ -71,9 +75,9 @@ impl Heartbeats {
         self.received_idle
     }
 
-    /// Whether this node found the connection idle at its last heartbeat.
-    pub(in crate::peers) fn sent_idle(&self) -> bool {
-        self.sent_idle
+    /// Whether this node has asked for frequent heartbeats with its last one, and none has arrived since.
+    pub(in crate::peers) fn awaits_reply(&self) -> bool {
+        self.awaits_reply
     }
 
     /// Whether both nodes found the connection idle at their last heartbeats.

@@ -53,6 +53,11 @@ impl OutLanes {
         self.open.values().cloned().collect()
     }
 
+    /// The receivers of the open lanes.
+    pub(in crate::peers) fn receivers(&self) -> impl Iterator<Item = ReceiverId> {
+        self.open.values().map(|lane| lane.receiver)
+    }
+
     /// The open lanes to receivers in `process`. The others lead to an earlier or a later process of the peer.
     pub(in crate::peers) fn to_process(&self, process: Option<Boot>) -> Vec<Arc<OutLane>> {
         let lanes = self.open.values().filter(|lane| Some(lane.receiver.boot) == process);
