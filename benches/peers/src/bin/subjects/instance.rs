@@ -15,7 +15,8 @@ use tokio::{
 
 use crate::{
     bus::{Bus, Event, Events},
-    plan::{self, Plan, ROOMS, subject, turns},
+    plan::{Audience, Plan, ROOMS, Subject},
+    prompts::{Prompt, Prompts},
     tally::{self, Tally},
 };
 
@@ -27,19 +28,25 @@ const MAX_BATCH: usize = 256;
 const GRACE_SECS: f64 = 1.0;
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-pub(crate) async fn run(bus: impl Bus, plan: Plan, number: u64) -> anyhow::Result<()> {
+pub(crate) async fn run(
+    bus: impl Bus,
+    plan: Plan,
+    number: u64,
+    prompts: Prompts,
+) -> anyhow::Result<()> {
     let bus = Arc::new(bus);
+    let prompts = Arc::new(prompts);
     let tally = Arc::new(Tally::new(plan));
     let mut rooms = Rooms { tally: tally.clone(), readers: JoinSet::new(), open: VecDeque::new() };
-    rooms.open_first(&*bus, number).await?;
-    let expected =
-        (0..plan.messages()).filter(|id| plan::subscriber_of(*id) == number).count() as u64;
+    rooms.open_first(&*bus, plan, number).await?;
+    let expected = plan.expected_by(number);
     println!("{}", bus.address());
 
     let start: f64 = read_line().await?.trim().parse().context("no time for the start")?;
     let schedule = Schedule { plan, number, start };
     let publishing = tokio::spawn(publish(bus.clone(), schedule));
-    rooms.keep_changing(&*bus, schedule).await?;
+    let answering = tokio::spawn(publish_first_messages(bus.clone(), plan, prompts.clone()));
+    rooms.keep_changing(&*bus, schedule, &prompts).await?;
     publishing.await??;
 
     while tally.received() < expected && !schedule.is_over() {
@@ -47,6 +54,9 @@ pub(crate) async fn run(bus: impl Bus, plan: Plan, number: u64) -> anyhow::Resul
     }
 
     rooms.check_readers()?;
+    if answering.is_finished() {
+        answering.await??;
+    }
     println!("{}", serde_json::to_string(&tally.outcome())?);
     // The other instances may still need this one. The driver ends it.
     read_line().await.map(drop)
@@ -75,7 +85,7 @@ impl Schedule {
 /// Publishes this instance's messages when they are due.
 async fn publish(bus: Arc<impl Bus>, schedule: Schedule) -> anyhow::Result<()> {
     let Schedule { plan, number, start } = schedule;
-    let mut messages = turns(number, 0..plan.messages()).peekable();
+    let mut messages = plan.turns(number, 0..plan.scheduled()).peekable();
     while let Some(&next) = messages.peek() {
         sleep_until(start + plan.due(next)).await;
         if schedule.is_over() {
@@ -88,8 +98,8 @@ async fn publish(bus: Arc<impl Bus>, schedule: Schedule) -> anyhow::Result<()> {
         while batch.len() < MAX_BATCH
             && let Some(id) = messages.next_if(|id| start + plan.due(*id) <= now)
         {
-            let message = tally::message(id, start + plan.due(id), now);
-            batch.push((subject(plan.room_of(id)), message));
+            let message = tally::message(plan, id, start + plan.due(id), now);
+            batch.push((plan.subject_of(id).text(), message));
         }
         if !batch.is_empty() {
             bus.publish(batch).await?;
@@ -98,8 +108,21 @@ async fn publish(bus: Arc<impl Bus>, schedule: Schedule) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Returns only if it fails.
+async fn publish_first_messages(
+    bus: Arc<impl Bus>,
+    plan: Plan,
+    prompts: Arc<Prompts>,
+) -> anyhow::Result<()> {
+    loop {
+        let Prompt { room, since } = prompts.recv().await?;
+        let message = tally::message(plan, plan.first_message_of(room), since, clock::now());
+        bus.publish(vec![(Subject::Room(room).text(), message)]).await?;
+    }
+}
+
 /// Lets other tasks run even if the time has passed.
-async fn sleep_until(time: f64) {
+pub(crate) async fn sleep_until(time: f64) {
     match Duration::try_from_secs_f64(time - clock::now()) {
         Ok(pause) => sleep(pause).await,
         Err(_) => yield_now().await,
@@ -115,37 +138,54 @@ struct Rooms {
 }
 
 impl Rooms {
-    async fn open_first(&mut self, bus: &impl Bus, number: u64) -> anyhow::Result<()> {
-        let rooms: Vec<_> = turns(number, 0..ROOMS).collect();
-        let subscribing: Vec<_> = rooms.iter().map(|room| bus.subscribe(subject(*room))).collect();
+    async fn open_first(&mut self, bus: &impl Bus, plan: Plan, number: u64) -> anyhow::Result<()> {
+        let rooms: Vec<_> = plan.turns(number, 0..ROOMS).collect();
+        let subscribing: Vec<_> =
+            rooms.iter().map(|room| bus.subscribe(Subject::Room(*room).text())).collect();
         let all: Vec<_> = stream::iter(subscribing).buffered(OPENED_AT_ONCE).try_collect().await?;
 
         for (room, events) in rooms.into_iter().zip(all) {
             self.add(room, events);
         }
+        if plan.to == Audience::All {
+            let events = bus.subscribe(Subject::All.text()).await?;
+            self.readers.spawn(read(self.tally.clone(), Subject::All, events));
+        }
         bus.settle().await
     }
 
     /// Closes and opens this instance's rooms when that is due, until the end of the run.
-    async fn keep_changing(&mut self, bus: &impl Bus, schedule: Schedule) -> anyhow::Result<()> {
+    async fn keep_changing(
+        &mut self,
+        bus: &impl Bus,
+        schedule: Schedule,
+        prompts: &Prompts,
+    ) -> anyhow::Result<()> {
         let Schedule { plan, number, start } = schedule;
-        for room in turns(number, ROOMS..ROOMS + plan.changes()) {
+        for room in plan.turns(number, plan.new_rooms()) {
             let (oldest, reader) = self.open.pop_front().context("no room is open")?;
-            sleep_until(start + plan::closing_time(oldest)).await;
+            sleep_until(start + plan.closing_time(oldest)).await;
             if schedule.is_over() {
                 break;
             }
 
             reader.abort();
-            let closing = bus.unsubscribe(subject(oldest));
-            let (events, ()) = tokio::try_join!(bus.subscribe(subject(room)), closing)?;
+            let since = clock::now();
+            let opening = bus.subscribe(Subject::Room(room).text());
+            let closing = bus.unsubscribe(Subject::Room(oldest).text());
+            let (events, ()) = tokio::try_join!(opening, closing)?;
             self.add(room, events);
+
+            if plan.first_messages {
+                bus.settle().await?;
+                prompts.send(plan.partner_for(room), Prompt { room, since }).await?;
+            }
         }
         Ok(())
     }
 
     fn add(&mut self, room: u64, events: Events) {
-        let reader = self.readers.spawn(read(self.tally.clone(), room, events));
+        let reader = self.readers.spawn(read(self.tally.clone(), Subject::Room(room), events));
         self.open.push_back((room, reader));
     }
 
@@ -161,10 +201,10 @@ impl Rooms {
     }
 }
 
-async fn read(tally: Arc<Tally>, room: u64, mut events: Events) -> anyhow::Result<()> {
+async fn read(tally: Arc<Tally>, subject: Subject, mut events: Events) -> anyhow::Result<()> {
     while let Some(event) = events.try_next().await? {
         match event {
-            Event::Message(message) => tally.on_message(room, &message)?,
+            Event::Message(message) => tally.on_message(subject, &message)?,
             Event::Gap => tally.on_gap(),
         }
     }

@@ -1,4 +1,4 @@
-//! Publish and subscribe among three instances of an application: dchan's subjects, core NATS and Redis.
+//! Publish and subscribe among the instances of an application: dchan's subjects, core NATS and Redis.
 //!
 //! One run measures one system at one rate, with new processes, and prints a line of JSON. `benches/publish` chooses the
 //! rates.
@@ -8,17 +8,24 @@ mod dchan;
 mod instance;
 mod nats;
 mod plan;
+mod prompts;
 mod redis;
 #[path = "../../server/mod.rs"]
 #[allow(dead_code, reason = "the other programs use the rest")]
 mod server;
 mod tally;
+mod usage;
 
-use std::{process::Stdio, time::Duration};
+use std::{
+    path::{Path, PathBuf},
+    process::Stdio,
+    time::Duration,
+};
 
 use anyhow::Context;
 use clap::{Parser, ValueEnum};
 use dchan_benches::clock;
+use nix::unistd::Pid;
 use serde_json::json;
 use tokio::{
     io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines},
@@ -26,17 +33,16 @@ use tokio::{
     time::timeout,
 };
 
-use crate::{
-    plan::{INSTANCES, Plan},
-    tally::Outcome,
-};
+use crate::{plan::Plan, prompts::Prompts, tally::Outcome, usage::Usage};
 
 /// The time from the order to begin until the first publish, in seconds.
 const LEAD_SECS: f64 = 0.05;
 /// How much longer than planned a run may take, with its start.
 const OVERTIME: Duration = Duration::from_secs(120);
 
-/// Measures publish and subscribe among three instances with 20,000 subscriptions, of which 200 change each second.
+/// Measures publish and subscribe among instances with 20,000 subscriptions in all.
+///
+/// The bytes are those of the whole network namespace, so give the program one of its own to count them.
 #[derive(Parser)]
 struct Args {
     system: System,
@@ -48,6 +54,9 @@ struct Args {
     /// The address of the broker, or of dchan's first instance.
     #[arg(long, hide = true)]
     connect: Option<String>,
+    /// The directory for the instances' Unix sockets.
+    #[arg(long, hide = true)]
+    sockets: Option<PathBuf>,
 }
 
 #[derive(Clone, Copy, ValueEnum)]
@@ -70,17 +79,26 @@ async fn main() -> anyhow::Result<()> {
 }
 
 async fn be_instance(args: Args, number: u64) -> anyhow::Result<()> {
-    let Args { system, plan, connect, .. } = args;
+    let Args { system, plan, connect, sockets, .. } = args;
+    let prompts = Prompts::bind(sockets.context("no directory for sockets")?, number)?;
     match (system, connect) {
-        (System::Dchan, first) => instance::run(dchan::start(first).await?, plan, number).await,
-        (System::Nats, Some(at)) => instance::run(nats::connect(at).await?, plan, number).await,
-        (System::Redis, Some(at)) => instance::run(redis::connect(at).await?, plan, number).await,
+        (System::Dchan, first) => {
+            instance::run(dchan::start(first).await?, plan, number, prompts).await
+        }
+        (System::Nats, Some(at)) => {
+            instance::run(nats::connect(at).await?, plan, number, prompts).await
+        }
+        (System::Redis, Some(at)) => {
+            instance::run(redis::connect(at).await?, plan, number, prompts).await
+        }
         (_, None) => anyhow::bail!("this system needs the address of its broker"),
     }
 }
 
 /// Starts the broker and the instances, lets them publish, and prints what they have received together.
 async fn drive(args: &Args) -> anyhow::Result<()> {
+    let plan = args.plan;
+    let sockets = tempfile::tempdir()?;
     let broker = match args.system {
         System::Dchan => None,
         System::Nats => Some(nats::start_server()?),
@@ -89,16 +107,22 @@ async fn drive(args: &Args) -> anyhow::Result<()> {
 
     let mut address = broker.as_ref().map(|(_, address)| address.clone());
     let mut instances = Vec::new();
-    for number in 0..INSTANCES {
-        let mut instance = Process::start(number, address.as_deref())?;
+    for number in 0..plan.instances {
+        let mut instance = Process::start(number, address.as_deref(), sockets.path())?;
         address.get_or_insert(instance.read_line().await?);
         instances.push(instance);
     }
 
-    let start = format!("{}\n", clock::now() + LEAD_SECS);
+    let children = instances.iter().map(|instance| &instance.child);
+    let servers = broker.iter().map(|(server, _)| server);
+    let processes = children.chain(servers).map(pid).collect::<anyhow::Result<Vec<_>>>()?;
+
+    let start = clock::now() + LEAD_SECS;
     for instance in &mut instances {
-        instance.input.write_all(start.as_bytes()).await?;
+        instance.input.write_all(format!("{start}\n").as_bytes()).await?;
     }
+    let usage = Usage::per_message(&processes, plan, start).await?;
+
     let mut total = Outcome::default();
     for instance in &mut instances {
         total.add(&serde_json::from_str(&instance.read_line().await?)?);
@@ -112,15 +136,24 @@ async fn drive(args: &Args) -> anyhow::Result<()> {
         server.kill().await?;
     }
 
+    let expected: u64 = (0..plan.instances).map(|number| plan.expected_by(number)).sum();
     let figures = json!({
-        "missing": args.plan.messages() - total.received,
+        "missing": expected - total.received,
         "gaps": total.gaps,
         "p50_us": total.since_publish.percentile(0.5),
         "p99_us": total.since_publish.percentile(0.99),
         "p99_since_due_us": total.since_due.percentile(0.99),
+        "first_p50_us": total.since_subscribe.percentile(0.5),
+        "first_p99_us": total.since_subscribe.percentile(0.99),
+        "cpu_us": usage.cpu_secs * 1e6,
+        "bytes": usage.bytes,
     });
     println!("{figures}");
     Ok(())
+}
+
+fn pid(child: &Child) -> anyhow::Result<Pid> {
+    Ok(Pid::from_raw(child.id().context("a process has ended")?.try_into()?))
 }
 
 /// The process of an instance.
@@ -131,10 +164,11 @@ struct Process {
 }
 
 impl Process {
-    fn start(number: u64, address: Option<&str>) -> anyhow::Result<Self> {
+    fn start(number: u64, address: Option<&str>, sockets: &Path) -> anyhow::Result<Self> {
         let mut command = server::command(std::env::current_exe()?);
         command.args(std::env::args_os().skip(1));
         command.arg("--instance").arg(number.to_string());
+        command.arg("--sockets").arg(sockets);
         if let Some(address) = address {
             command.args(["--connect", address]);
         }

@@ -6,13 +6,11 @@ use anyhow::{Context, ensure};
 use dchan_benches::{Msg, clock};
 use serde::{Deserialize, Serialize};
 
-use crate::plan::Plan;
-
-const BODY_BYTES: usize = 100;
+use crate::plan::{Plan, Subject};
 
 /// Returns a message that carries its times, by the clock that all processes share.
-pub(crate) fn message(id: u64, due: f64, published: f64) -> Msg {
-    let mut body = vec![0; BODY_BYTES];
+pub(crate) fn message(plan: Plan, id: u64, due: f64, published: f64) -> Msg {
+    let mut body = vec![0; plan.bytes as usize];
     body[..8].copy_from_slice(&due.to_le_bytes());
     body[8..16].copy_from_slice(&published.to_le_bytes());
     Msg { id, body }
@@ -40,19 +38,25 @@ impl Tally {
         Self { plan, state: Mutex::new(State { has_arrived, outcome: Outcome::default() }) }
     }
 
-    /// Fails if the message is not for this room, or has come before.
-    pub(crate) fn on_message(&self, room: u64, message: &Msg) -> anyhow::Result<()> {
+    /// Fails if the message is not for this subject, or has come before.
+    pub(crate) fn on_message(&self, subject: Subject, message: &Msg) -> anyhow::Result<()> {
         let now = clock::now();
         let id = message.id;
         ensure!(id < self.plan.messages(), "{id} was not published");
-        ensure!(self.plan.room_of(id) == room, "{id} came to the wrong room, {room}");
+        ensure!(self.plan.subject_of(id) == subject, "{id} came to the wrong subject, {subject:?}");
 
         let mut state = self.lock();
         let is_repeated = std::mem::replace(&mut state.has_arrived[id as usize], true);
         ensure!(!is_repeated, "{id} came twice");
 
         state.outcome.received += 1;
-        if self.plan.is_timed(id) {
+        if !self.plan.is_timed(id) {
+            return Ok(());
+        }
+
+        if self.plan.new_room_of(id).is_some() {
+            state.outcome.since_subscribe.record(now - time_at(message, 0)?);
+        } else {
             state.outcome.since_due.record(now - time_at(message, 0)?);
             state.outcome.since_publish.record(now - time_at(message, 8)?);
         }
@@ -80,10 +84,12 @@ impl Tally {
 pub(crate) struct Outcome {
     pub(crate) received: u64,
     pub(crate) gaps: u64,
-    /// The times from when each message was due until its subscription had it.
+    /// The times from when each scheduled message was due until its subscription had it.
     pub(crate) since_due: Histogram,
     /// The same from when it was published.
     pub(crate) since_publish: Histogram,
+    /// The times from the beginning of a subscription until it had its first message.
+    pub(crate) since_subscribe: Histogram,
 }
 
 impl Outcome {
@@ -92,6 +98,7 @@ impl Outcome {
         self.gaps += other.gaps;
         self.since_due.add(&other.since_due);
         self.since_publish.add(&other.since_publish);
+        self.since_subscribe.add(&other.since_subscribe);
     }
 }
 
