@@ -60,6 +60,8 @@ pub(crate) struct MissedBroadcasts {
     expects_gaps: AtomicBool,
     /// The receiver has a gap to report.
     has_gap: AtomicBool,
+    /// See [`take_restart`](Self::take_restart).
+    has_restart: AtomicBool,
 }
 
 #[derive(Debug, Default)]
@@ -93,6 +95,8 @@ struct Position {
     missed: u64,
     /// The number that follows the last copy, or 0 before the first.
     after_last_copy: u64,
+    /// The lane of the last copy that had a mark.
+    last_lane: Option<AccountId>,
     lanes: u32,
     holes: StreamHoles,
 }
@@ -124,6 +128,12 @@ impl MissedBroadcasts {
     /// As [`has_gap`](Self::has_gap), for a caller that reports it.
     pub(crate) fn take_gap(&self) -> bool {
         self.has_gap() && self.has_gap.swap(false, Ordering::AcqRel)
+    }
+
+    /// Returns whether a copy was taken since the last call that does not directly follow another in its lane. Only in
+    /// front of such a copy can earlier broadcasts of its sender be missing.
+    pub(crate) fn take_restart(&self) -> bool {
+        self.has_restart.load(Ordering::Relaxed) && self.has_restart.swap(false, Ordering::Relaxed)
     }
 
     /// Returns the number of missed broadcasts that the application has not been told of.
@@ -160,7 +170,12 @@ impl MissedBroadcasts {
     /// Counts a copy with a mark, and returns how many broadcasts were missed before it. `None` if it is a retained one
     /// and must not be delivered, because the receiver has had that broadcast or a newer one.
     pub(crate) fn on_marked(&self, lane: AccountId, from: NodeId, mark: CopyMark) -> Option<u64> {
-        self.change(|streams| streams.on_marked(lane, from, mark))
+        self.change(|streams| {
+            if !streams.is_next_in_lane(lane, mark) {
+                self.has_restart.store(true, Ordering::Relaxed);
+            }
+            streams.on_marked(lane, from, mark)
+        })
     }
 
     // ---- what the inbox learns ----
@@ -245,6 +260,13 @@ impl Streams {
         self.positions.get(&stream).is_some_and(|position| position.lanes > 1)
     }
 
+    /// Whether a copy directly follows the last one of its lane.
+    fn is_next_in_lane(&mut self, lane: AccountId, mark: CopyMark) -> bool {
+        self.position_of(lane).is_some_and(|position| {
+            position.last_lane == Some(lane) && position.after_last_copy == mark.number
+        })
+    }
+
     fn position_of(&mut self, lane: AccountId) -> Option<&mut Position> {
         self.positions.get_mut(self.lanes.get(&lane)?)
     }
@@ -314,6 +336,7 @@ impl Streams {
 
         let is_duplicate = number < position.after_last_copy;
         let was_counted = number < position.next;
+        position.last_lane = Some(lane);
         position.after_last_copy = number.saturating_add(1);
         position.next = position.next.max(position.after_last_copy);
         if is_late && (is_duplicate || is_outdated) {
@@ -400,6 +423,17 @@ mod tests {
         // Another lane from the same router, and one from another.
         assert_eq!(copies.on_marked(2, NODE, mark(7, 112)), Some(3));
         assert_eq!(copies.on_marked(3, NODE, mark(8, 500)), Some(0));
+    }
+
+    #[test]
+    fn only_the_first_copy_of_a_lane_and_one_behind_a_hole_are_restarts() {
+        let copies = MissedBroadcasts::default();
+        for (lane, number, is_restart) in
+            [(1, 1, true), (1, 2, false), (1, 4, true), (2, 5, true), (2, 6, false)]
+        {
+            copies.on_marked(lane, NODE, mark(7, number));
+            assert_eq!(copies.take_restart(), is_restart, "{number}");
+        }
     }
 
     #[test]

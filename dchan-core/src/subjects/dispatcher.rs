@@ -54,13 +54,14 @@ impl Dispatcher {
     /// Handles one message or gap, and returns the number of subscriptions that it concerned. Returns `None` when the
     /// node has stopped.
     fn poll_step(&mut self, cx: &mut Context<'_>) -> Poll<Option<usize>> {
-        let mut is_late_start = false;
+        let mut has_published_before = false;
         let mut filter = |headers: &Headers, mark: Option<CopyMark>| {
             self.matches.clear();
             if let Some(subject) = headers.get(HEADER) {
                 self.table.find(subject, &mut self.matches);
-                // Only a retained broadcast, which has a time, has a mark although it follows another in its lane.
-                is_late_start = mark.is_some_and(|mark| mark.number > 1 && mark.time.is_none());
+                // A retained broadcast, which has a time, may be from before this receiver.
+                has_published_before =
+                    mark.is_some_and(|mark| mark.number > 1 && mark.time.is_none());
             }
             !self.matches.is_empty()
         };
@@ -75,14 +76,19 @@ impl Dispatcher {
             Err(error @ RecvError::Undecodable { from }) => (from, Some(Err(error)), 0),
             Err(RecvError::Gap | RecvError::SenderLost { .. } | RecvError::TimedOut { .. }) => {
                 self.matches.clear();
-                return Poll::Ready(Some(self.table.report_gap()));
+                self.table.owe_gap();
+                return Poll::Ready(Some(0));
             }
             Ok(None) | Err(RecvError::NodeStopped) => return Poll::Ready(None),
         };
 
         let mut deliveries = self.matches.len();
-        if is_late_start && self.table.roster.lock().on_late_start(from) {
-            deliveries += self.table.report_gap();
+        // A gap that is due need not precede a message that continues its lane.
+        if self.table.inbox.missed.take_restart() {
+            if has_published_before {
+                self.table.roster.lock().on_late_start(from);
+            }
+            deliveries += self.table.report_due_gap();
         }
         if let Some(received) = received {
             self.deliver(&received, bytes);

@@ -13,8 +13,8 @@ use crate::{NodeId, ReceiverId};
 pub(crate) struct Roster {
     own_node: NodeId,
     publishers: BTreeMap<ReceiverId, Publisher>,
-    /// A publisher has confirmed that it has published before, and the gap for that is not reported yet.
-    owes_gap: bool,
+    /// Since when a gap is due that the subscriptions have not got. One outage shows in many ways, which share it.
+    gap_due_since: Option<Instant>,
 }
 
 struct Publisher {
@@ -25,18 +25,27 @@ struct Publisher {
 
 impl Roster {
     pub(crate) fn new(own_node: NodeId) -> Self {
-        Self { own_node, publishers: BTreeMap::new(), owes_gap: false }
+        Self { own_node, publishers: BTreeMap::new(), gap_due_since: None }
     }
 
-    /// Records the publishers that the view has. Returns whether one has left it unconfirmed, which is a gap.
+    /// Records that all subscriptions are due a gap.
+    pub(crate) fn owe_gap(&mut self) {
+        self.gap_due_since.get_or_insert_with(Instant::now);
+    }
+
+    pub(crate) fn gap_due_since(&self) -> Option<Instant> {
+        self.gap_due_since
+    }
+
+    /// Returns whether a gap is due, for a caller that reports it.
+    pub(super) fn take_gap(&mut self) -> bool {
+        self.gap_due_since.take().is_some()
+    }
+
+    /// Records the publishers that the view has. One that has left it unconfirmed is a gap.
     ///
     /// A confirmed one is remembered for `memory`, so that it causes no gap if it returns with its lane intact.
-    #[must_use]
-    pub(crate) fn on_view(
-        &mut self,
-        listed: &BTreeMap<ReceiverId, NodeId>,
-        memory: Duration,
-    ) -> bool {
+    pub(crate) fn on_view(&mut self, listed: &BTreeMap<ReceiverId, NodeId>, memory: Duration) {
         let now = Instant::now();
         for (&listing, &node) in listed {
             let unconfirmed = Publisher { node, is_confirmed: false, last_listed: now };
@@ -51,7 +60,9 @@ impl Roster {
             is_gap |= !publisher.is_confirmed;
             publisher.is_confirmed && now - publisher.last_listed < memory
         });
-        is_gap
+        if is_gap {
+            self.owe_gap();
+        }
     }
 
     pub(crate) fn is_confirmed(&self, listing: ReceiverId) -> bool {
@@ -65,16 +76,6 @@ impl Roster {
         !before.is_some_and(|before| before.is_confirmed)
     }
 
-    /// Records that a gap is due for a publisher that has just confirmed. Its next message must not overtake that gap.
-    pub(crate) fn owe_gap(&mut self) {
-        self.owes_gap = true;
-    }
-
-    /// Records that the subscriptions have got a gap.
-    pub(crate) fn on_gap_reported(&mut self) {
-        self.owes_gap = false;
-    }
-
     /// Withdraws the confirmation of a publisher, whose lane may have ended.
     pub(crate) fn doubt(&mut self, listing: ReceiverId) {
         if let Some(publisher) = self.publishers.get_mut(&listing) {
@@ -82,44 +83,27 @@ impl Roster {
         }
     }
 
-    /// Forgets all confirmations.
-    pub(crate) fn clear(&mut self) {
+    /// Records that this process is back in the view, which is a gap. The publishers have ended their lanes meanwhile,
+    /// so all confirm again.
+    pub(crate) fn on_listed_again(&mut self) {
         self.publishers.clear();
+        self.owe_gap();
     }
 
-    /// Handles a message that begins a lane, and is not the first that its node has published. Returns whether a gap
-    /// comes before it, because one is owed or the node has not confirmed. The message then serves as its confirmation.
-    #[must_use]
-    pub(super) fn on_late_start(&mut self, node: NodeId) -> bool {
+    /// Handles a message that does not follow another in its lane, and is not the first that its node has published.
+    /// That is a gap unless the node has confirmed. The message then serves as its confirmation.
+    pub(super) fn on_late_start(&mut self, node: NodeId) {
         let mut was_confirmed = node == self.own_node;
         for publisher in self.publishers.values() {
             was_confirmed |= publisher.node == node && publisher.is_confirmed;
         }
         if was_confirmed {
-            return self.owes_gap;
+            return;
         }
 
         for publisher in self.publishers.values_mut() {
             publisher.is_confirmed |= publisher.node == node;
         }
-        true
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_first_message_of_a_publisher_does_not_overtake_the_gap_for_its_earlier_ones() {
-        let node = NodeId(2);
-        let mut roster = Roster::new(NodeId(1));
-        assert!(roster.confirm(ReceiverId { boot: crate::Boot(2), counter: 0 }, node));
-
-        roster.owe_gap();
-        assert!(roster.on_late_start(node));
-
-        roster.on_gap_reported();
-        assert!(!roster.on_late_start(node));
+        self.owe_gap();
     }
 }

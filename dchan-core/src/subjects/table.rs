@@ -9,6 +9,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
+use tokio::sync::Notify;
 
 use super::{Roster, SubscribeError, buffer::Buffer, index::Index};
 use crate::{
@@ -19,10 +20,12 @@ use crate::{
 /// The subscriptions that a [`Dispatcher`](super::Dispatcher) serves.
 pub(crate) struct Table {
     state: Mutex<State>,
-    /// The publishers whose messages they must get.
+    /// The publishers whose messages they must get. Locked before `state`.
     pub(crate) roster: Mutex<Roster>,
+    /// Wakes the task that reports a gap if no message does.
+    pub(crate) gap_became_due: Notify,
     /// The inbox of the dispatcher's receiver.
-    inbox: Arc<Inbox>,
+    pub(crate) inbox: Arc<Inbox>,
 }
 
 struct State {
@@ -45,7 +48,12 @@ pub(super) struct Subscriber {
 impl Table {
     pub(crate) fn new(inbox: Arc<Inbox>, roster: Roster) -> Self {
         let state = State { by_pattern: Index::new(), all: Vec::new(), has_node_stopped: false };
-        Self { state: Mutex::new(state), roster: Mutex::new(roster), inbox }
+        Self {
+            state: Mutex::new(state),
+            roster: Mutex::new(roster),
+            gap_became_due: Notify::new(),
+            inbox,
+        }
     }
 
     pub(super) fn add(&self, pattern: &str) -> Result<Arc<Subscriber>, SubscribeError> {
@@ -87,13 +95,25 @@ impl Table {
         }
     }
 
-    /// Tells all subscriptions of a gap, and returns their number.
-    pub(crate) fn report_gap(&self) -> usize {
+    /// Records that all subscriptions are due a gap (rule `subject-gaps`).
+    pub(crate) fn owe_gap(&self) {
+        self.roster.lock().owe_gap();
+        self.gap_became_due.notify_one();
+    }
+
+    /// Tells all subscriptions of a gap if one is due, and returns how many it has told.
+    pub(crate) fn report_due_gap(&self) -> usize {
+        // The roster stays locked, so that the dispatcher finds no gap due only once all subscriptions have it.
+        let mut roster = self.roster.lock();
+        if !roster.take_gap() {
+            return 0;
+        }
         self.change_buffers(Buffer::push_gap)
     }
 
     /// Ends all subscriptions behind the messages that they have, and refuses new ones.
     pub(super) fn on_node_stopped(&self) {
+        self.report_due_gap();
         self.state.lock().has_node_stopped = true;
         self.change_buffers(Buffer::on_node_stopped);
     }

@@ -230,6 +230,11 @@ impl Core {
         }
     }
 
+    /// Whether a lane from this node is open. If that is lost, the receiver has a gap.
+    pub(crate) fn has_open_lane_from(&self, node: NodeId) -> bool {
+        self.lanes.all().any(|lane| lane.node() == node && !lane.has_ended())
+    }
+
     /// Records that the view has the receiver again, after it had lost it.
     pub(crate) fn on_listed_again(&mut self) {
         self.track_broadcasts(MissedBroadcasts::on_listed_again);

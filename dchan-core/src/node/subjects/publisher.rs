@@ -49,23 +49,40 @@ pub(super) struct Publisher {
 #[derive(Default)]
 pub(super) struct Publishers(Mutex<BTreeMap<ReceiverId, Weak<Publisher>>>);
 
-/// Says that the lanes from one process to the other's receivers are answered, and asks for the same in return.
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Copy, Serialize, Deserialize)]
 struct Greeting {
     from: ReceiverId,
     to: ReceiverId,
     /// The version of a view that has both listings.
     version: Version,
-    lanes: LanesAnswered,
+    /// The [open receiver](Publisher::open_receiver) of the process that greets.
+    receiver: Option<ReceiverId>,
+    purpose: Purpose,
 }
 
-/// When the lanes of a publisher were answered. As the reply to a greeting, `None` means that they are not yet.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(super) enum Purpose {
+    /// Asks the other to reply once its lane to this process is answered.
+    Ask,
+    /// Says that the lane to the other is answered, and that nothing was published yet.
+    Confirm,
+    /// Says that the publisher closes, and was out of the view at some time.
+    AdmitAbsence,
+}
+
+/// The reply to a greeting. In its place, `None` means that the other must be greeted again.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Reply {
+    pub(super) lanes: LanesAnswered,
+    /// The [open receiver](Publisher::open_receiver) of the process that replies.
+    receiver: Option<ReceiverId>,
+}
+
+/// When the lanes of a publisher were answered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum LanesAnswered {
     BeforePublishing,
     Later,
-    /// The publisher closes, and was out of the view at some time.
-    PerhapsNever,
 }
 
 impl Publishers {
@@ -106,13 +123,9 @@ impl Publisher {
             others.retain(|listing, _| receivers().any(|(id, _)| id.boot == listing.boot));
         }
 
-        let greetings = others.into_iter().map(async |(listing, node)| {
-            let reply = self.greet(listing, node, view.version).await;
-            if let (Some(_), Some(table)) = (reply, &self.table) {
-                // There is no subscription yet that could have missed anything.
-                table.roster.lock().confirm(listing, node);
-            }
-        });
+        let greetings = others
+            .into_iter()
+            .map(|(listing, node)| self.exchange_confirmations(listing, node, view.version));
         let greeting = timeout(GREETING_TIMEOUT, join_all(greetings));
         let _late = self
             .inner
@@ -123,6 +136,26 @@ impl Publisher {
 
         self.is_opening.store(false, SeqCst);
         Ok(())
+    }
+
+    /// Gets the confirmation of an earlier process, and confirms to it in return. Ends early if its listing leaves the view.
+    async fn exchange_confirmations(&self, listing: ReceiverId, node: NodeId, version: Version) {
+        let heartbeat = self.inner.shared.config.times.heartbeat;
+        while let Some(reply) = self.greet(listing, node, version, Purpose::Ask).await {
+            if let Some(table) = &self.table {
+                // There is no subscription yet that could have missed anything.
+                table.roster.lock().confirm(listing, node);
+            }
+            let Some(receiver) = reply.receiver else {
+                return;
+            };
+
+            // A receiver that closes now never answers, and only the next reply shows that.
+            if timeout(heartbeat, self.router.wait_for_answer(receiver)).await.is_ok() {
+                self.greet(listing, node, version, Purpose::Confirm).await;
+                return;
+            }
+        }
     }
 
     /// Waits for a limited time until all that was published is taken. The listing stays for that long, because a new
@@ -167,9 +200,10 @@ impl Publisher {
     }
 
     async fn admit_to_all(&self, view: &View) {
-        let greetings = self.others(view).into_iter().map(|(to, node)| {
-            self.greet_with(to, node, view.version, Some(LanesAnswered::PerhapsNever))
-        });
+        let greetings = self
+            .others(view)
+            .into_iter()
+            .map(|(to, node)| self.greet(to, node, view.version, Purpose::AdmitAbsence));
         join_all(greetings).await;
     }
 
@@ -188,46 +222,36 @@ impl Publisher {
         view.receivers.get(&(self.listings.clone(), listing)).copied()
     }
 
+    /// Returns the receiver of this listing, unless it only publishes or has closed.
+    ///
+    /// The view cannot tell that. It may still have closed receivers of the process, which never answer a lane.
+    fn open_receiver(&self) -> Option<ReceiverId> {
+        let inbox = &self.table.as_ref()?.inbox;
+        inbox.is_open().then_some(inbox.id)
+    }
+
     /// Greets another process until it replies. Returns `None` if its listing leaves the view first.
     pub(super) async fn greet(
-        &self,
-        listing: ReceiverId,
-        node: NodeId,
-        version: Version,
-    ) -> Option<LanesAnswered> {
-        self.greet_with(listing, node, version, None).await
-    }
-
-    /// Without `lanes`, each greeting waits until the lanes are answered, and says when they were.
-    async fn greet_with(
-        &self,
-        listing: ReceiverId,
-        node: NodeId,
-        version: Version,
-        lanes: Option<LanesAnswered>,
-    ) -> Option<LanesAnswered> {
-        let mut view = self.inner.shared.view.clone();
-        tokio::select! {
-            biased;
-            _ = in_order(view.wait_for(|view| self.node_of(view, listing).is_none())) => None,
-            reply = self.greet_until_replied(listing, node, version, lanes) => Some(reply),
-        }
-    }
-
-    async fn greet_until_replied(
         &self,
         to: ReceiverId,
         node: NodeId,
         version: Version,
-        lanes: Option<LanesAnswered>,
-    ) -> LanesAnswered {
+        purpose: Purpose,
+    ) -> Option<Reply> {
+        let receiver = self.open_receiver();
+        let greeting = Greeting { from: self.listing, to, version, receiver, purpose };
+
+        let mut view = self.inner.shared.view.clone();
+        tokio::select! {
+            biased;
+            _ = in_order(view.wait_for(|view| self.node_of(view, to).is_none())) => None,
+            reply = self.greet_until_replied(node, greeting) => Some(reply),
+        }
+    }
+
+    async fn greet_until_replied(&self, node: NodeId, greeting: Greeting) -> Reply {
         let mut backoff = self.new_backoff();
         loop {
-            let lanes = match lanes {
-                Some(lanes) => lanes,
-                None => self.wait_for_lanes(to).await,
-            };
-            let greeting = Greeting { from: self.listing, to, version, lanes };
             let reply = self
                 .inner
                 .ask_node(node, NodeService::Greetings, greeting, 2 * GREETING_TIMEOUT)
@@ -245,34 +269,33 @@ impl Publisher {
         Backoff::new(first, longest, shared.random())
     }
 
-    /// Waits until the receivers of a listing's process have answered their lanes.
-    async fn wait_for_lanes(&self, listing: ReceiverId) -> LanesAnswered {
-        self.router.wait_for_process(listing.boot).await;
-        if self.is_opening.load(SeqCst) {
+    async fn reply(&self, greeting: &Greeting) -> Reply {
+        match (greeting.purpose, &self.table) {
+            (Purpose::Ask, _) => {
+                if let Some(receiver) = greeting.receiver {
+                    self.router.wait_for_answer(receiver).await;
+                }
+            }
+            (Purpose::Confirm, Some(table)) => {
+                let node = self.node_of(&self.inner.shared.view.borrow(), greeting.from);
+                if let Some(node) = node {
+                    table.roster.lock().confirm(greeting.from, node);
+                }
+            }
+            (Purpose::AdmitAbsence, Some(table)) => {
+                if !table.roster.lock().is_confirmed(greeting.from) {
+                    table.owe_gap();
+                }
+            }
+            (Purpose::Confirm | Purpose::AdmitAbsence, None) => {}
+        }
+
+        let lanes = if self.is_opening.load(SeqCst) {
             LanesAnswered::BeforePublishing
         } else {
             LanesAnswered::Later
-        }
-    }
-
-    async fn reply(&self, greeting: &Greeting) -> LanesAnswered {
-        if greeting.lanes == LanesAnswered::PerhapsNever {
-            if let Some(table) = &self.table
-                && !table.roster.lock().is_confirmed(greeting.from)
-            {
-                table.report_gap();
-            }
-            return LanesAnswered::Later;
-        }
-
-        // A publisher that comes later is asked by this process, which then reports a gap.
-        let node = self.node_of(&self.inner.shared.view.borrow(), greeting.from);
-        if greeting.lanes == LanesAnswered::BeforePublishing
-            && let (Some(table), Some(node)) = (&self.table, node)
-        {
-            table.roster.lock().confirm(greeting.from, node);
-        }
-        self.wait_for_lanes(greeting.from).await
+        };
+        Reply { lanes, receiver: self.open_receiver() }
     }
 }
 
@@ -304,7 +327,7 @@ impl Inner {
         Ok(())
     }
 
-    async fn reply_to(&self, greeting: Greeting) -> Option<LanesAnswered> {
+    async fn reply_to(&self, greeting: Greeting) -> Option<Reply> {
         // The membership may hold back changes for a while, in order to send them in batches.
         let fetching = async {
             self.shared.fetch_view(greeting.version).await;
@@ -322,7 +345,7 @@ impl Inner {
             // Its registration has not returned yet.
             None if self.shared.inbox(&greeting.to).is_some() => None,
             // It is closed, and the view will show that.
-            None => Some(LanesAnswered::Later),
+            None => Some(Reply { lanes: LanesAnswered::Later, receiver: None }),
         }
     }
 

@@ -1,37 +1,46 @@
-//! Follows the publishers of a name in the view, and reports the gaps that no lane can reveal (rule `subject-gaps`).
+//! Follows the publishers of a name in the view, and finds the gaps that no lane can reveal (rule `subject-gaps`). It
+//! also reports a due gap that no message brings with it.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use futures::{StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use tokio::time::{Instant, sleep_until};
 
-use super::publisher::{GREETING_TIMEOUT, LanesAnswered, Publisher};
-use crate::{Incarnation, NodeId, ReceiverId, Version, View, subjects::Table};
+use super::publisher::{GREETING_TIMEOUT, LanesAnswered, Publisher, Purpose};
+use crate::{Incarnation, NodeId, ReceiverId, Version, View, link::AlertGuard, subjects::Table};
 
-/// How often silence is looked for, and how long a gap waits for others to be reported with it.
+/// How often silence is looked for.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// A process that stalls or does not hear the leader for this long may miss the whole listing of a publisher, because
 /// that has waited [`GREETING_TIMEOUT`] for it.
 const MIN_ABSENCE: Duration = GREETING_TIMEOUT.saturating_sub(CHECK_INTERVAL);
 /// How long the view may take to catch up after that.
 const CATCH_UP_TIME: Duration = Duration::from_secs(3);
+/// How long a gap waits for further signs of the same outage, once this process has recovered from that.
+const MIN_GAP_DELAY: Duration = Duration::from_millis(100);
+/// How long a gap waits if the recovery does not end, for example because a publisher stays silent.
+const MAX_GAP_DELAY: Duration = CATCH_UP_TIME;
+/// A process that seems to have ended leaves the view within this time. One that stays is only refused by a firewall.
+const TIME_TO_LEAVE: Duration = Duration::from_secs(15);
 
 pub(super) struct Watch {
     publisher: Arc<Publisher>,
     table: Arc<Table>,
     /// The greetings to unconfirmed publishers, and the listings that have one.
-    greetings: FuturesUnordered<BoxFuture<'static, Reply>>,
+    greetings: FuturesUnordered<BoxFuture<'static, Outcome>>,
     greeted: BTreeSet<ReceiverId>,
     last_check: Check,
     /// The leader of the last view that had one. A founder that is cut off has none, while the others go on.
     last_leader: Option<NodeId>,
+    /// An idle connection to the leader would not show a silence as short as [`MIN_ABSENCE`].
+    leader_alert: Option<AlertGuard>,
     /// Until this time, the view is catching up after an absence.
     catches_up_until: Instant,
-    is_gap_due: bool,
+    last_reply: Instant,
 }
 
 /// The result of [`Publisher::greet`].
-struct Reply {
+struct Outcome {
     listing: ReceiverId,
     node: NodeId,
     lanes: Option<LanesAnswered>,
@@ -55,49 +64,61 @@ impl Watch {
             greetings: FuturesUnordered::new(),
             greeted: BTreeSet::new(),
             catches_up_until: last_check.at,
+            last_reply: last_check.at,
             last_check,
             last_leader: None,
-            is_gap_due: false,
+            leader_alert: None,
         };
         watch.check();
+
+        // What was missed during the opening concerns no subscription.
+        watch.table.report_due_gap();
         watch
     }
 
     /// Runs until the membership ends.
     pub(super) async fn run(mut self) {
         let mut view = self.publisher.inner.shared.view.clone();
-        let mut next_report = Instant::now() + CHECK_INTERVAL;
         loop {
+            let next_check = self.last_check.at + CHECK_INTERVAL;
+            let wake_at = self.report_time().map_or(next_check, |time| time.min(next_check));
             tokio::select! {
                 biased;
-                Some(reply) = self.greetings.next() => self.on_reply(&reply),
+                Some(outcome) = self.greetings.next() => self.on_greeted(&outcome),
                 changed = view.changed() => match changed {
                     Ok(()) => self.check(),
                     Err(_) => return,
                 },
-                () = sleep_until(next_report) => self.check(),
+                () = self.table.gap_became_due.notified() => self.check(),
+                () = sleep_until(wake_at) => self.check(),
             }
 
-            // After a time out of the view, all publishers reply at once. That is one gap.
-            let is_time = Instant::now() >= next_report;
-            if is_time {
-                next_report = Instant::now() + CHECK_INTERVAL;
-            }
-            if self.is_gap_due && (is_time || self.greetings.is_empty()) {
-                self.is_gap_due = false;
-                self.table.report_gap();
-                self.table.roster.lock().on_gap_reported();
+            if self.report_time().is_some_and(|time| time <= Instant::now()) {
+                self.table.report_due_gap();
             }
         }
     }
 
-    fn on_reply(&mut self, &Reply { listing, node, lanes }: &Reply) {
+    /// Returns when to report the gap that is due. It waits until this process is in the view, has caught up, and has the
+    /// replies of all publishers, because each of these steps may find the same outage again.
+    fn report_time(&self) -> Option<Instant> {
+        let due_since = self.table.roster.lock().gap_due_since()?;
+        let latest = due_since + MAX_GAP_DELAY;
+        if self.last_check.listed_as.is_none() || !self.greetings.is_empty() {
+            return Some(latest);
+        }
+
+        let recovered = due_since.max(self.catches_up_until).max(self.last_reply);
+        Some(latest.min(recovered + MIN_GAP_DELAY))
+    }
+
+    fn on_greeted(&mut self, &Outcome { listing, node, lanes }: &Outcome) {
         self.greeted.remove(&listing);
+        self.last_reply = Instant::now();
         if let Some(lanes) = lanes {
             let mut roster = self.table.roster.lock();
             if roster.confirm(listing, node) && lanes == LanesAnswered::Later {
                 roster.owe_gap();
-                self.is_gap_due = true;
             }
         }
     }
@@ -107,24 +128,28 @@ impl Watch {
         let inner = self.publisher.inner.clone();
         let view = inner.shared.view.borrow().clone();
         let before = std::mem::replace(&mut self.last_check, Check::of(&self.publisher, &view));
-        self.is_gap_due |= self.may_have_skipped_listing(&before, &view);
+        if let Some(leader) = view.leader.filter(|leader| *leader != inner.shared.me.id) {
+            self.leader_alert = Some(inner.peers.peer(leader, None).keep_alert());
+        }
+        if self.may_have_skipped_listing(&before, &view) {
+            self.table.roster.lock().owe_gap();
+        }
 
-        // The publishers have ended their lanes while this process was out of the view.
         let is_back = self.last_check.listed_as.is_some_and(|now| before.listed_as != Some(now));
         if is_back {
             self.greetings.clear();
             self.greeted.clear();
-            self.table.roster.lock().clear();
-            self.is_gap_due = true;
+            self.table.roster.lock().on_listed_again();
+            // This process has asked for the view that lists it again, so that view is recent.
+            self.catches_up_until = self.last_check.at;
         }
 
         let listed = self.publisher.others(&view);
         let lane_timeout = inner.shared.config.times.lane;
-        self.is_gap_due |= self.table.roster.lock().on_view(&listed, lane_timeout);
+        self.table.roster.lock().on_view(&listed, lane_timeout);
 
         for (listing, node) in listed {
-            // The receiver reports a lost publisher once, but that can go on publishing, also for later subscriptions.
-            if inner.peers.silence_of(node) >= lane_timeout / 2 {
+            if self.may_publish_without_lane(listing, node) {
                 self.table.roster.lock().doubt(listing);
             }
 
@@ -132,11 +157,24 @@ impl Watch {
                 let publisher = self.publisher.clone();
                 let version = view.version;
                 self.greetings.push(Box::pin(async move {
-                    let lanes = publisher.greet(listing, node, version).await;
-                    Reply { listing, node, lanes }
+                    let reply = publisher.greet(listing, node, version, Purpose::Ask).await;
+                    Outcome { listing, node, lanes: reply.map(|reply| reply.lanes) }
                 }));
             }
         }
+    }
+
+    /// Whether a silent publisher has lost its lane, and may be alive. The receiver reports that loss once, but the
+    /// publisher can go on, also for later subscriptions.
+    fn may_publish_without_lane(&self, listing: ReceiverId, node: NodeId) -> bool {
+        let inner = &self.publisher.inner;
+        let silence = inner.peers.silence_of(node);
+        if silence < inner.shared.config.times.lane / 2 {
+            return false;
+        }
+
+        let has_ended = inner.peers.has_lost(node, listing.boot) && silence < TIME_TO_LEAVE;
+        !has_ended && !self.table.inbox.read(|core| core.has_open_lane_from(node))
     }
 
     /// Whether a publisher may have come and gone unseen: the view has skipped a version after an absence.

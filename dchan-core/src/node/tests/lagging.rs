@@ -29,6 +29,17 @@ pub(super) async fn node_that_cannot_refresh(
     start(network, name, membership).await
 }
 
+/// Starts a node whose closed receivers stay in the view for `delay`, as they do behind a backlog of other changes.
+pub(super) async fn node_with_slow_removals(
+    network: &MemoryNetwork,
+    list: &Arc<StaticMembership>,
+    name: &str,
+    delay: Duration,
+) -> Node {
+    let prompt = Lagging::new(list.member(), Duration::ZERO);
+    start(network, name, Lagging { removal_delay: delay, ..prompt }).await
+}
+
 async fn start(network: &MemoryNetwork, name: &str, membership: Lagging) -> Node {
     let mut options = NodeOptions::new(name.parse().unwrap());
     options.config.seed = 7;
@@ -41,13 +52,15 @@ struct Lagging {
     member: Arc<dyn Membership>,
     shown: watch::Sender<Arc<View>>,
     can_refresh: bool,
+    removal_delay: Duration,
 }
 
 impl Lagging {
     fn new(member: Arc<dyn Membership>, lag: Duration) -> Self {
         let mut shared = member.view();
         let shown = watch::Sender::new(shared.borrow().clone());
-        let lagging = Self { member, shown: shown.clone(), can_refresh: true };
+        let lagging =
+            Self { member, shown: shown.clone(), can_refresh: true, removal_delay: Duration::ZERO };
         tokio::spawn(async move {
             while shared.changed().await.is_ok() {
                 sleep(lag).await;
@@ -74,6 +87,11 @@ impl Membership for Lagging {
     }
 
     async fn apply(&self, changes: Vec<Change>) -> Result<Version, MembershipError> {
+        let removes = changes.iter().any(|change| matches!(change, Change::ReceiverGone { .. }));
+        if removes && !self.removal_delay.is_zero() {
+            sleep(self.removal_delay).await;
+        }
+
         let version = self.member.apply(changes).await?;
         self.catch_up();
         Ok(version)

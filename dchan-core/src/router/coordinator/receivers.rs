@@ -18,7 +18,7 @@ use tracing::debug;
 
 use super::{Router, dispatch::Dispatch};
 use crate::{
-    Boot, NodeId, ReceiverId, View,
+    NodeId, ReceiverId, View,
     peers::{OutLane, OutLaneState, Shared, StreamPart},
     router::{LaneSnapshot, LocalLane, Route},
 };
@@ -56,6 +56,11 @@ impl Router {
                 dispatch.stop_lane(receiver);
             }
         });
+
+        // A closed receiver has no lane left whose end would wake those that wait for its answer.
+        if !removed.is_empty() {
+            self.changes.on_change();
+        }
     }
 
     /// The receivers in the view that the senders choose from, and their nodes.
@@ -270,14 +275,14 @@ impl Router {
         self.changes.wait_until(|| self.routes.count_answered_or_ask() >= count).await;
     }
 
-    /// Waits until all receivers that the view has of a process have answered their lanes.
-    pub(crate) async fn wait_for_process(&self, process: Boot) {
+    /// Waits until a receiver has answered its lane, or gets nothing from this router: the view lacks it, or the router
+    /// is closed.
+    pub(crate) async fn wait_for_answer(&self, receiver: ReceiverId) {
+        let key = (self.namespace.clone(), receiver);
         self.changes
             .wait_until(|| {
-                let view = self.peers.shared.view.borrow().clone();
-                let chosen = self.chosen(&view).map(|(receiver, _)| receiver);
-                self.routes
-                    .have_answered_or_ask(chosen.filter(|receiver| receiver.boot == process))
+                let is_listed = self.peers.shared.view.borrow().receivers.contains_key(&key);
+                !is_listed || self.is_closed() || self.routes.has_answered_or_ask(receiver)
             })
             .await;
     }

@@ -132,18 +132,11 @@ impl Routes {
         self.load_all().iter().filter(|route| route.is_answered_or_ask()).count()
     }
 
-    /// Whether each of these receivers has a lane, and has answered it. Requests the missing answers.
-    pub(in crate::router) fn have_answered_or_ask(
-        &self,
-        receivers: impl Iterator<Item = ReceiverId>,
-    ) -> bool {
+    /// Whether a receiver has a lane, and has answered it. Requests a missing answer.
+    pub(in crate::router) fn has_answered_or_ask(&self, receiver: ReceiverId) -> bool {
         let routes = self.load_all();
-        let mut have_all_answered = true;
-        for receiver in receivers {
-            let route = routes.iter().find(|route| route.receiver() == receiver);
-            have_all_answered &= route.is_some_and(Route::is_answered_or_ask);
-        }
-        have_all_answered
+        let route = routes.iter().find(|route| route.receiver() == receiver);
+        route.is_some_and(Route::is_answered_or_ask)
     }
 
     /// Whether there are at least `count` lanes, and each receiver has answered or its node could not be reached.

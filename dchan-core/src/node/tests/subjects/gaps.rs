@@ -1,9 +1,12 @@
 //! A subscription is told of each publisher that may have published without reaching it (rule `subject-gaps`).
 
+use futures::future::join_all;
+use tokio::task::JoinHandle;
+
 use super::{
     super::{
         cluster::{kill, remove},
-        lagging::node_that_cannot_refresh,
+        lagging::{node_that_cannot_refresh, node_with_slow_removals},
     },
     *,
 };
@@ -21,6 +24,65 @@ fn rejoin(list: &Arc<StaticMembership>, node: &Node, mut entry: NodeEntry) {
 /// Starts a node whose view stays as it is for a long time, unless it changes the view or asks for it.
 async fn node_with_stale_view(cluster: &Cluster) -> Node {
     lagging_node(&cluster.network, &cluster.list, "stale:1", 20 * SECOND).await
+}
+
+/// Starts a task that reads promptly, so that the subscription's buffer merges no gaps.
+fn read(mut subscription: Subscription<u64>) -> JoinHandle<Vec<Got>> {
+    tokio::spawn(async move { drain(&mut subscription, 2 * LONG).await })
+}
+
+/// Starts a task that publishes ten of the numbers a second.
+fn publish_slowly(events: Subjects<u64>, numbers: Range<u64>) {
+    tokio::spawn(async move {
+        for number in numbers {
+            events.publish("room", number).await.unwrap();
+            sleep(SECOND / 10).await;
+        }
+    });
+}
+
+fn count_gaps(got: &[Got]) -> usize {
+    got.iter().filter(|got| **got == Got::Gap).count()
+}
+
+/// Checks that a publisher's last number has arrived, and that there is a gap wherever others are missing.
+fn assert_holes_have_gaps(got: &[Got], numbers: Range<u64>) {
+    let mut next = numbers.start;
+    let mut follows_gap = false;
+    for &got in got {
+        match got {
+            Got::Gap => follows_gap = true,
+            Got::Message(number) if numbers.contains(&number) => {
+                assert!(number == next || (number > next && follows_gap), "{next}, but {number}");
+                next = number + 1;
+                follows_gap = false;
+            }
+            Got::Message(_) | Got::Undecodable => {}
+        }
+    }
+    assert_eq!(next, numbers.end);
+}
+
+/// Cuts `a` off from the other nodes, which remove it from the view. It is back soon after the end.
+async fn cut_off_a(Cluster { network, list, a, b, c }: &Cluster, time: Duration) {
+    network.partition(a.addr(), b.addr());
+    network.partition(a.addr(), c.addr());
+
+    // All nodes of the test share one view, but a node that is cut off learns of its removal only at the end.
+    sleep(time - SECOND).await;
+    let entry = remove(list, a);
+    sleep(SECOND).await;
+
+    network.heal_all();
+    rejoin(list, a, entry);
+}
+
+async fn cluster_with_delays() -> Cluster {
+    let cluster = Cluster::start().await;
+    cluster
+        .network
+        .set_faults(Faults { delay: SECOND / 1000..SECOND / 50, cut_every: 0 });
+    cluster
 }
 
 #[tokio::test(start_paused = true)]
@@ -252,4 +314,174 @@ async fn a_subscriber_that_is_cut_off_delays_nobody_and_learns_what_it_has_misse
     let got = drain(&mut far, LONG).await;
     assert_eq!(got, [messages(0..got.len() as u64 - 1), vec![Got::Gap]].concat());
     assert_eq!(reader.await.unwrap(), messages(0..2000));
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_outage_of_the_subscriber_is_one_gap_for_each_publisher_at_most() {
+    for publishers in [1, 2] {
+        let cluster = cluster_with_delays().await;
+        let reader = read(open(&cluster.a).await.subscribe(">").unwrap());
+        let all = [(&cluster.b, 0..300), (&cluster.c, 1000..1300)];
+        for (node, numbers) in &all[..publishers] {
+            publish_slowly(open_publisher(node).await, numbers.clone());
+        }
+
+        sleep(2 * SECOND).await;
+        cut_off_a(&cluster, 13 * SECOND).await;
+
+        let got = reader.await.unwrap();
+        assert!((1..=publishers).contains(&count_gaps(&got)), "{got:?}");
+        for (_, numbers) in &all[..publishers] {
+            assert_holes_have_gaps(&got, numbers.clone());
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_outage_of_the_subscriber_is_one_gap_if_the_publishers_are_quiet_after_it() {
+    let cluster = cluster_with_delays().await;
+    let reader = read(open(&cluster.a).await.subscribe(">").unwrap());
+    let publishers = [open(&cluster.b).await, open_publisher(&cluster.c).await];
+    publish_slowly(publishers[0].clone(), 0..140);
+    publish_slowly(publishers[1].clone(), 1000..1140);
+
+    sleep(2 * SECOND).await;
+    cut_off_a(&cluster, 13 * SECOND).await;
+
+    let got = reader.await.unwrap();
+    assert_eq!((count_gaps(&got), got.last()), (1, Some(&Got::Gap)), "{got:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_outage_of_a_publisher_is_one_gap_at_most() {
+    for seconds in [13, 20, 28] {
+        let cluster = cluster_with_delays().await;
+        let reader = read(open(&cluster.b).await.subscribe(">").unwrap());
+        publish_slowly(open(&cluster.a).await, 0..600);
+        publish_slowly(open(&cluster.c).await, 1000..1600);
+
+        sleep(2 * SECOND).await;
+        cut_off_a(&cluster, seconds * SECOND).await;
+
+        let got = reader.await.unwrap();
+        assert!(count_gaps(&got) <= 1, "{seconds} s: {got:?}");
+        assert_holes_have_gaps(&got, 0..600);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_crash_is_one_gap_also_if_the_lease_is_most_of_the_lane_timeout() {
+    for is_port_closed in [true, false] {
+        let cluster = Cluster::start_with([|config| config.times.lane = 8 * SECOND; 3]).await;
+        let Cluster { network, list, a, b, .. } = &cluster;
+        let reader = read(open(a).await.subscribe(">").unwrap());
+        let publisher = open(b).await;
+        publish(&publisher, "room", 0..1).await;
+        sleep(SECOND).await;
+
+        if !is_port_closed {
+            network.partition(a.addr(), b.addr());
+        }
+        kill(b).await;
+        sleep(7 * SECOND).await;
+        remove(list, b);
+        assert_eq!(reader.await.unwrap(), [Got::Message(0), Got::Gap], "{is_port_closed}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_publisher_that_is_lost_and_goes_on_causes_a_gap_then_and_one_when_it_is_back() {
+    let Cluster { network, a, b, .. } = &cluster_with_delays().await;
+    let mut all = open(a).await.subscribe(">").unwrap();
+    let publisher = open_publisher(b).await;
+    publish(&publisher, "room", 0..1).await;
+    assert_eq!(drain(&mut all, SECOND).await, messages(0..1));
+
+    network.partition(a.addr(), b.addr());
+    publish_slowly(publisher, 1..1500);
+    assert_eq!(drain(&mut all, LONG).await, [Got::Gap]);
+
+    network.heal_all();
+    let got = drain(&mut all, LONG).await;
+    assert_eq!((count_gaps(&got), got[0]), (1, Got::Gap), "{got:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_gap_is_not_held_back_for_long_by_a_publisher_that_never_replies() {
+    let Cluster { network, list, a, b, c } = &Cluster::start().await;
+    network.partition(a.addr(), b.addr());
+    network.partition(a.addr(), c.addr());
+    let _publishers = [open_publisher(b).await, open_publisher(c).await];
+    let mut all = open(a).await.subscribe(">").unwrap();
+
+    kill(b).await;
+    remove(list, b);
+    assert_eq!(drain(&mut all, 4 * SECOND).await, [Got::Gap]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_gap_that_is_held_back_comes_before_the_end_of_the_subscription() {
+    let Cluster { network, list, a, b, .. } = &Cluster::start().await;
+    network.partition(a.addr(), b.addr());
+    let _publisher = open_publisher(b).await;
+    let mut all = open(a).await.subscribe(">").unwrap();
+
+    remove(list, b);
+    sleep(SECOND / 100).await;
+    a.abort();
+    assert_eq!(all.recv().await.unwrap_err(), RecvError::Gap);
+    assert_eq!(all.recv().await.unwrap_err(), RecvError::NodeStopped);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_name_that_is_closed_and_opened_again_opens_at_once_and_causes_no_gap() {
+    for removal_delay in [SECOND / 10, 5 * SECOND] {
+        let Cluster { network, list, a, .. } = &cluster_with_delays().await;
+        let slow = node_with_slow_removals(network, list, "slow:1", removal_delay).await;
+        let reader = read(open(a).await.subscribe(">").unwrap());
+
+        for number in 0..24 {
+            let began = Instant::now();
+            open(&slow).await.publish("room", number).await.unwrap();
+            assert!(began.elapsed() < SECOND / 2, "{number}: {:?}", began.elapsed());
+        }
+        assert_eq!(reader.await.unwrap(), messages(0..24));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_process_that_has_closed_the_name_and_is_still_listed_causes_no_wait_and_no_gap() {
+    let Cluster { network, list, a, .. } = &cluster_with_delays().await;
+    let slow = node_with_slow_removals(network, list, "slow:1", 5 * SECOND).await;
+    drop(open(&slow).await);
+    sleep(SECOND).await;
+
+    let began = Instant::now();
+    let mut all = open(a).await.subscribe(">").unwrap();
+    assert!(began.elapsed() < SECOND / 2, "{:?}", began.elapsed());
+    assert_eq!(drain(&mut all, LONG).await, []);
+}
+
+#[tokio::test(start_paused = true)]
+async fn names_that_are_opened_again_delay_no_other_name() {
+    let Cluster { network, list, a, .. } = &cluster_with_delays().await;
+    let slow = node_with_slow_removals(network, list, "slow:1", 5 * SECOND).await;
+    let _events = open(a).await;
+
+    // These are more than the greetings that a node handles at a time.
+    let names: Vec<_> = (0..100).map(|number| format!("name-{number}")).collect();
+    let open_all = async |node: &Node| {
+        join_all(names.iter().map(async |name| node.subjects::<u64>(name).await.unwrap())).await
+    };
+    let _open = open_all(a).await;
+    drop(open_all(&slow).await);
+
+    let other_name = async {
+        sleep(SECOND / 2).await;
+        let began = Instant::now();
+        open(&slow).await;
+        began.elapsed()
+    };
+    let (_reopened, waited) = tokio::join!(open_all(&slow), other_name);
+    assert!(waited < SECOND / 2, "{waited:?}");
 }
