@@ -161,6 +161,8 @@ pub(crate) struct Plan {
     pub(crate) has_subjects: bool,
     /// A process that is no founder may end right after it has flushed its subjects.
     pub(crate) has_exits: bool,
+    /// All subscribers want one subject, and it gets so many messages in a row that publishers stop filtering.
+    pub(crate) has_news: bool,
     /// The program has streams. Its calls also pick the least busy server and read from quorums, and the writers of its
     /// private channels panic.
     pub(crate) has_streams: bool,
@@ -485,6 +487,7 @@ impl Plan {
             has_batches: false,
             has_subjects: clock == Clock::Real,
             has_exits: false,
+            has_news: false,
             has_streams: clock == Clock::Real,
             mover: None,
             has_proxies: false,
@@ -705,6 +708,7 @@ impl Plan {
         self.has_exits = chance(0.3);
         self.channels.clear();
         self.features.retain(|it| matches!(it, Feature::Trees | Feature::LowLimits));
+        self.has_news = !self.has(Feature::LowLimits) && chance(0.25);
 
         let count = self.founders + fastrand::usize(2..=3);
         let machine = |at| MachinePlan { has_disk: at < self.founders };

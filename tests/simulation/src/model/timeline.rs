@@ -140,10 +140,9 @@ impl Timeline {
         })
     }
 
-    /// Returns the faults that were at work in the period.
-    pub(super) fn faults_in(&self, period: Period) -> impl Iterator<Item = &Fault> {
-        let met = self.faults.iter().filter(move |(own, _)| meet(own, &period));
-        met.map(|(_, fault)| fault)
+    /// Returns the faults that were at work in the period, each with its own period.
+    pub(super) fn faults_in(&self, period: Period) -> impl Iterator<Item = &(Period, Fault)> {
+        self.faults.iter().filter(move |(own, _)| meet(own, &period))
     }
 
     /// Returns the processes that have ended in the period.

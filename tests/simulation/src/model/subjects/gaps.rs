@@ -1,4 +1,5 @@
-//! A subscription gets no gap without a cause, and at most one for each publisher and outage (rule `subject-gaps`).
+//! A subscription gets no gap without a cause. It gets at most one for each publisher and outage, or two if that outlasts
+//! the lane (rule `subject-gaps`).
 
 use super::facts::Subscription;
 use crate::{
@@ -49,10 +50,10 @@ fn check_count(run: &Run<'_>, subscription: &Subscription<'_>) -> Verdict {
         return Ok(());
     };
 
-    // A fault of the subscriber's machine, or of a founder, can cut it off from all others.
+    // A fault of the subscriber's machine, or of a founder, can cut it off from all publishers. Its own process is one.
     let publishers_of = |machine: usize| {
         if machine == subscription.process.machine || machine < run.plan.founders {
-            run.plan.machines.len() - 1
+            run.plan.machines.len()
         } else {
             1
         }
@@ -61,13 +62,15 @@ fn check_count(run: &Run<'_>, subscription: &Subscription<'_>) -> Verdict {
     let aftermath = run.plan.lane() + 2 * RECOVERY;
     let period = subscription.began.at.saturating_sub(aftermath)..last.at + RECOVERY;
     let mut outages = 0;
-    for Fault { kind, machine, .. } in run.timeline.faults_in(period.clone()) {
+    for (own, Fault { kind, machine, .. }) in run.timeline.faults_in(period.clone()) {
+        let may_outlast_lane = own.end - own.start + RECOVERY >= run.plan.lane();
         match kind {
             // It breaks the connections any number of times.
             FaultKind::Flaky => return Ok(()),
             // These count by the end of their process.
             FaultKind::Kill | FaultKind::Shutdown | FaultKind::PowerLoss => {}
-            FaultKind::Suspend => outages += run.plan.machines.len() - 1,
+            FaultKind::Suspend => outages += run.plan.machines.len(),
+            _ if may_outlast_lane => outages += 2 * publishers_of(*machine),
             _ => outages += publishers_of(*machine),
         }
     }

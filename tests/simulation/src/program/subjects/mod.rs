@@ -11,7 +11,7 @@ use std::mem;
 use dchan::{Subjects, subjects::Subscription};
 use tokio::{
     sync::mpsc,
-    time::{Instant, sleep_until, timeout_at},
+    time::{Instant, sleep, sleep_until, timeout_at},
 };
 
 use self::{
@@ -30,6 +30,11 @@ use crate::{
 
 /// How many requests for a publish can wait for one session.
 const MAX_REQUESTS: usize = 8;
+
+/// The subject that all subscribers want in a plan with news.
+const NEWS: &str = "news";
+/// A publisher ends its summaries after 1,024 messages that all want (rule `summary-end`).
+const NEWS_IN_A_ROW: usize = 1030;
 
 /// The number of a message, and some content.
 type Numbered = (u64, String);
@@ -90,10 +95,16 @@ impl Session {
 
         let _idle = self.subscribe_idly()?;
         self.subscribe(self.end)?;
+        self.subscribe_to_news()?;
+        let mut has_news = self.app.plan().has_news && self.name == STEADY && chance(0.4);
 
         // The lanes of a quiet session are idle for longer than a publisher keeps its messages.
         let longest_pause = pick(&[600, 600, 600, 5000]);
         loop {
+            if has_news && chance(0.1) {
+                has_news = false;
+                self.publish_news().await?;
+            }
             self.publish_burst(draw_subject).await?;
             if chance(0.4) {
                 self.subscribe(self.app.deadline(pick(&[30, 2000, 2000, 30_000])).min(self.end))?;
@@ -149,6 +160,20 @@ impl Session {
         Some(())
     }
 
+    fn subscribe_to_news(&self) -> Option<()> {
+        if self.app.plan().has_news && self.interest.is_some() {
+            let subscription = self.app.expect("subscribing", self.subjects.subscribe(NEWS))?;
+            let options = SubscriptionOptions {
+                name: self.name,
+                pattern: NEWS.into(),
+                is_inbox: false,
+                may_overflow: false,
+            };
+            Reader::start(&self.app, subscription, options, self.end);
+        }
+        Some(())
+    }
+
     /// Asks a random session of the name to publish at once, unless all have too many requests.
     fn request_publish(&self, subject: &str) {
         let mut publishers = self.app.world.publishers.lock();
@@ -168,6 +193,17 @@ impl Session {
         }
         if chance(0.1) {
             self.flush().await?;
+        }
+        Some(())
+    }
+
+    /// Publishes the news at a rate that the lanes can take.
+    async fn publish_news(&mut self) -> Option<()> {
+        for published in 0..NEWS_IN_A_ROW {
+            if published.is_multiple_of(20) {
+                sleep(self.app.plan().scaled(10)).await;
+            }
+            self.publish(NEWS.into()).await?;
         }
         Some(())
     }
