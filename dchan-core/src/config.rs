@@ -90,6 +90,9 @@ pub struct Limits {
     /// The broadcasts that this node holds for its receivers and as a relay have a third budget of the same size. When
     /// that is exhausted, the node gets direct copies.
     ///
+    /// Publishers to [subjects](crate::subjects) keep their recent messages for new subscriptions, up to an eighth of this
+    /// size and 1 MiB more for each name.
+    ///
     /// Messages for receivers in the same process are not encoded and do not count. The capacity of those receivers
     /// limits them.
     pub retained: u64,

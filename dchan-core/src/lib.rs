@@ -36,6 +36,7 @@ mod request;
 mod router;
 mod spans;
 pub mod subjects;
+mod summary;
 mod text;
 mod timers;
 #[cfg(feature = "tls")]

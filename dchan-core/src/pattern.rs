@@ -2,6 +2,9 @@
 
 use crate::{Namespace, text::quoted};
 
+/// The header that has the subject of a message.
+pub(crate) const SUBJECT_HEADER: &str = "dchan-subject";
+
 /// The part of a pattern that stands for any one part.
 pub const ANY_PART: &str = "*";
 /// The last part of a pattern that stands for one or more parts.

@@ -64,6 +64,11 @@ pub fn now() -> Instant {
     Instant::now() + time_suspended()
 }
 
+/// Returns the microseconds since `started`, a time of tokio's clock. The count goes on during a suspend.
+pub(crate) fn micros_since(started: Instant) -> u64 {
+    now().saturating_duration_since(started).as_micros() as u64
+}
+
 /// Returns how far the boot clock has moved ahead of the standard library's clock since the first call.
 #[expect(
     clippy::disallowed_methods,

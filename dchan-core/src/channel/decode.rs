@@ -90,8 +90,8 @@ struct Single {
 
 /// The variable that a receiver puts the next message into. It is the only part of receiving that depends on the type.
 pub(super) trait ValueSlot: DecodeSlot {
-    /// Shows the headers of a message that is about to be decoded, if it has any, and its mark.
-    fn on_headers(&mut self, _headers: &Headers, _mark: Option<CopyMark>) {}
+    /// Shows the metadata of a broadcast that is about to be decoded, and its lane if it may come from another process.
+    fn on_meta(&mut self, _meta: &Meta, _lane: Option<AccountId>) {}
 
     /// Moves the first value of a queue of the same type into the variable, and returns the rest of its item.
     fn pop_from(&mut self, queue: &mut dyn ErasedQueue) -> Option<LocalItem<()>>;
@@ -248,7 +248,7 @@ impl DecodedBatch {
                 let Record { mut flags, mut body } = records.rest().next()?;
                 let bytes = body.len() as u64;
                 let meta = Meta::detach(&mut flags, &mut body);
-                show_headers(slot, meta.as_deref());
+                show_meta(slot, meta.as_deref(), Some(self.lane));
 
                 let is_decoded = super::decode(slot, &body, host);
                 if !is_decoded {
@@ -266,7 +266,7 @@ impl DecodedBatch {
                 let Record { mut flags, mut body } = records.next()?;
                 let bytes = body.len() as u64;
                 let meta = Meta::detach(&mut flags, &mut body);
-                show_headers(slot, meta.as_deref());
+                show_meta(slot, meta.as_deref(), Some(self.lane));
 
                 let decoded = decode_as(slot, announced_type, flags, &body, host);
                 let is_decoded = decoded.is_ok();
@@ -281,7 +281,7 @@ impl DecodedBatch {
                 let flags = single.flags;
                 // The batch keeps the metadata, in case decoding panics or the message is put back.
                 let meta = single.meta.clone();
-                show_headers(slot, meta.as_deref());
+                show_meta(slot, meta.as_deref(), Some(self.lane));
 
                 let decoded = reassembly.join(&single.pieces, |body| {
                     decode_as(slot, announced_type, flags, body, host)
@@ -427,7 +427,7 @@ impl NextRecord<'_> {
         let Self { records, error, flags, len } = self;
         let body = records.take(len);
         let value = if flags.has(Flags::HEADERS) {
-            skip_block(body, slot, headers)
+            skip_block(body, headers)
         } else {
             body
         };
@@ -457,7 +457,7 @@ impl ForeignValues {
         host: &Arc<dyn HostNode>,
         error: &mut Option<DecodeError>,
     ) -> Option<Item> {
-        show_headers(slot, self.queue.meta());
+        show_meta(slot, self.queue.meta(), None);
         // The message stays in the queue during the conversion, because user code may panic.
         let converted = convert(slot, self.queue.first()?, host);
         let (flags, sent) = self.queue.pop()?;
@@ -507,27 +507,22 @@ impl ReassemblyBuffer {
 }
 
 /// Returns the encoded value behind the header block of a message. If `headers` is `Some`, stores the block's headers
-/// there, and shows them to `slot`.
+/// there.
 #[inline]
-fn skip_block<'a>(
-    message: &'a [u8],
-    slot: &mut dyn ValueSlot,
-    headers: &mut Option<Headers>,
-) -> &'a [u8] {
+fn skip_block<'a>(message: &'a [u8], headers: &mut Option<Headers>) -> &'a [u8] {
     let Some((block, value)) = HeaderBlock::split_validated(message) else {
         return message;
     };
     if let Some(headers) = headers {
         let (of_application, _of_node) = block.entries();
         *headers = of_application;
-        slot.on_headers(headers, None);
     }
     value
 }
 
-fn show_headers(slot: &mut dyn ValueSlot, meta: Option<&Meta>) {
+fn show_meta(slot: &mut dyn ValueSlot, meta: Option<&Meta>, lane: Option<AccountId>) {
     if let Some(meta) = meta {
-        slot.on_headers(&meta.headers, meta.copy);
+        slot.on_meta(meta, lane);
     }
 }
 

@@ -7,14 +7,15 @@
 //!                                                       └──────▶ WorkerState, in `work`
 //! ```
 //!
-//! This file has what senders do, `receive` what a receiver does, and `work` what a worker does. The parts do not call
-//! each other.
+//! This file has what senders do, `receive` what a receiver does, `work` what a worker does, and `subjects` the
+//! summaries of a receiver of subjects. The parts do not call each other.
 //!
 //! A message is counted by [`Lanes`], waits in the [`Buffer`], and is settled in [`Lanes`] again.
 //! Whatever frees capacity then [balances](Core::balance) the credit, and whatever may have been the last duty of a lane
 //! or of the inbox ends with [`remove_if_over`](Core::remove_if_over) or [`finish_closing`](Core::finish_closing).
 
 mod receive;
+mod subjects;
 mod work;
 
 use std::{
@@ -25,7 +26,7 @@ use std::{
 use self::work::WorkerState;
 pub(crate) use self::{receive::Next, work::NextJob};
 use super::{
-    AnnouncedType, Body, InPlace, Inbox, LocalSender, LostSender, Source,
+    AnnouncedType, Body, InPlace, Inbox, LocalSender, LostSender, SharedSummaries, Source,
     buffer::{Buffer, LocalMessage},
     effects::Effect,
     in_lane::InLane,
@@ -55,6 +56,7 @@ pub(crate) struct Core {
     wakeup: Wakeup,
     /// It stays empty unless the receiver is a worker.
     worker: WorkerState,
+    summaries: Option<Arc<SharedSummaries>>,
 }
 
 /// Whether messages may arrive.
@@ -88,6 +90,7 @@ impl Core {
             senders: Senders::new(report_lost),
             wakeup: Wakeup::default(),
             worker: WorkerState::default(),
+            summaries: None,
         }
     }
 
@@ -100,11 +103,6 @@ impl Core {
     /// Lets broadcasts skip this receiver while its buffer is full. Call this before any lane is opened.
     pub(crate) fn set_may_miss(&mut self) {
         self.kind = ReceiverKind::MayMiss;
-    }
-
-    /// Makes this the inbox of subjects (rule `credit-subjects`). Call this before any lane is opened.
-    pub(crate) fn set_for_subjects(&mut self) {
-        self.lanes.window.set_for_subjects();
     }
 
     /// Returns the kind of receiver.
@@ -320,7 +318,10 @@ impl Core {
     fn remove_lane(&mut self, account: AccountId) {
         if let Some(lane) = self.lanes.remove(account) {
             self.worker.on_lane_removed(account, &lane);
-            self.track_broadcasts(|missed| missed.on_lane_removed(account, lane.stream_end()));
+
+            let mut end = lane.stream_end();
+            end.is_lost |= self.remove_summary(account);
+            self.track_broadcasts(|missed| missed.on_lane_removed(account, end));
         }
     }
 
@@ -476,7 +477,7 @@ impl Core {
         }
     }
 
-    /// Returns what is [due](Lanes::due) in a lane, behind the load of its server if that is due too.
+    /// Returns what is [due](Lanes::due) in a lane, with the load of its server or a part of its summary.
     pub(crate) fn due(
         &mut self,
         account: AccountId,
@@ -487,6 +488,9 @@ impl Core {
         if let Some(load) = self.worker.load_reports.take_due(account, connection) {
             // The client must know the load when the credit lets it choose a server.
             due.insert(0, Control::Load(id, load));
+        }
+        if let Some(part) = self.next_update_part(account, connection) {
+            due.push(Control::Summary(id, Box::new(part)));
         }
         due
     }

@@ -30,6 +30,7 @@ mod load_reports;
 mod missed;
 mod senders;
 mod source;
+mod summaries;
 mod uncounted;
 mod undecodable;
 mod undecodable_index;
@@ -70,6 +71,7 @@ pub(crate) use self::{
     missed::{Gaps, MissedBroadcasts, StreamEnd},
     senders::Round,
     source::{AckUrgency, LocalSender, Source, Upstream},
+    summaries::{Interest, SharedSummaries},
     uncounted::Verdict,
     undecodable::{DecodeError, UndecodableMessages},
     undecodable_index::UndecodableIndex,

@@ -353,6 +353,10 @@ impl Inner {
     /// by lost processes. Adds the number of abandoned broadcast copies for `may_miss` receivers to `missable`.
     async fn settle_all(&self, missable: &mut u64) {
         let settling = async {
+            let routers = self.all_routers();
+            let replays = join_all(routers.iter().map(|router| router.replay_to_all()));
+            let _late = timeout(self.shared.config.times.suspect, replays).await;
+
             // Repeat, because a failed message becomes a dead letter on another channel.
             while self.has_in_flight() {
                 for router in self.routers_with_answers() {

@@ -208,9 +208,10 @@ impl Node {
         let opening = self.receiver::<()>(name.as_str());
         let receiver = opening.open_for_subjects(message_type.values).await?;
 
-        let table = Arc::new(Table::new(receiver.inbox().clone(), Roster::new(self.id())));
+        let table = Table::new(receiver.inbox().clone(), Roster::new(self.id()));
         let source = (message_type.into_source)(receiver);
         self.spawn_until(closed, Dispatcher::new(source, table.clone()).run());
+        self.spawn_until(closed, table.clone().send_updates());
         Ok(table)
     }
 

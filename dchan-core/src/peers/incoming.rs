@@ -313,6 +313,7 @@ impl IncomingLanes {
             Notice::BlockedByPermits { limit } => core.on_blocked_by_permits(account, limit),
             Notice::Senders(fates) => core.on_sender_fates(account, fates),
             Notice::FollowLoad => needs_load_task = core.follow_load(account, connection),
+            Notice::Filter(state) => core.on_filter_state(account, connection, state),
             // Handled above.
             Notice::View(_) => {}
         });

@@ -15,6 +15,7 @@ mod ahead;
 mod attachment;
 mod broadcasts;
 mod events;
+mod filter;
 mod load;
 mod server_load;
 
@@ -43,7 +44,8 @@ use crate::{
     id::ConnectionNumber,
     lane::{Outbound, ReceiptCell, Returned},
     link::{Alert, Outbox},
-    wire::ReceiverKind,
+    summary::TooManyEntries,
+    wire::{FilterState, ReceiverKind, UpdatePart},
 };
 
 /// How long the writer and the monitor of a connection wait for the lock of a lane.
@@ -79,6 +81,15 @@ pub(crate) trait LaneOwner: Send + Sync {
     /// Whether the owner chooses among servers by their busy slots, which these must then report (rule `call-load`).
     fn follows_load(&self) -> bool {
         false
+    }
+    /// Called with a part of the summary of a receiver of subjects, which has come in `connection`.
+    fn on_summary(
+        &self,
+        _lane: &Arc<OutLane>,
+        _connection: ConnectionNumber,
+        _part: UpdatePart,
+    ) -> Result<(), TooManyEntries> {
+        Ok(())
     }
 }
 
@@ -132,6 +143,8 @@ pub(crate) struct OutLaneState {
     pub(crate) is_unlisted: bool,
     /// See [`LaneOwner::follows_load`].
     follows_load: bool,
+    /// Set if the lane leads from a publisher to a receiver of subjects.
+    filter: Option<FilterState>,
 }
 
 impl fmt::Debug for OutLane {
@@ -190,7 +203,8 @@ impl OutLaneState {
             && self.attachment.connection != ConnectionNumber::NONE
             && (self.lane.has_frames_for(self.attachment.connection)
                 || self.untold_stream().is_some()
-                || self.must_ask_for_load())
+                || self.must_ask_for_load()
+                || self.must_tell_filter())
     }
 }
 
@@ -221,6 +235,7 @@ impl OutLane {
                 is_in_idle_list: false,
                 is_unlisted: false,
                 follows_load,
+                filter: None,
             }),
         })
     }

@@ -75,6 +75,8 @@ pub(crate) struct Shared {
     pub(crate) job_budget: Arc<Budget>,
     /// The part of `budget` that the unsent copies for receivers with `may_miss` may use. Nobody waits for it.
     pub(crate) missable_budget: Arc<Budget>,
+    /// The budget for the messages that publishers to subjects keep for replays.
+    pub(crate) replay_budget: Arc<Budget>,
     /// Counts the received frames that inboxes keep in their read buffers instead of copying them.
     pub(crate) in_place: InPlace,
     /// Notified when a peer is presumed gone, or another process of it is connected.
@@ -126,6 +128,7 @@ impl Shared {
             budget: Budget::new(config.limits.retained),
             job_budget: Budget::new(config.limits.retained),
             missable_budget: Budget::new(config.limits.retained / 4),
+            replay_budget: Budget::new(config.limits.retained / 8),
             in_place: InPlace::default(),
             config,
             transport,
@@ -300,9 +303,9 @@ impl Shared {
         self.inboxes.lock().get(id).cloned()
     }
 
-    /// Microseconds since the node started.
+    /// The time of heartbeats and of published messages, in microseconds. It goes on during a suspend.
     pub(crate) fn now_micros(&self) -> u64 {
-        self.started.elapsed().as_micros() as u64
+        crate::base::suspend::micros_since(self.started)
     }
 
     /// An id that is above those of all lanes so far, and not above that of any later one.

@@ -22,6 +22,7 @@
 mod pending;
 mod shared;
 mod stalls;
+mod subjects;
 mod turns;
 
 use std::{
@@ -31,11 +32,15 @@ use std::{
 
 use serde::Serialize;
 
-pub(super) use self::{pending::PendingBroadcast, turns::BroadcastTurns};
 use self::{
     pending::Retained,
     shared::{SharedCopy, Sharing},
     stalls::Stalls,
+};
+pub(super) use self::{
+    pending::{Measured, PendingBroadcast},
+    subjects::{KEEP_TIME, Kept, SubjectLanes},
+    turns::BroadcastTurns,
 };
 use super::{
     Route,
@@ -47,7 +52,7 @@ use crate::{
     base::environment::wall_clock,
     lane::{CopyMark, Message, Meta, Target},
     peers::{OutLaneState, Peers, Shared, Source, StreamPart},
-    wire::{NextBroadcast, ReceiverKind},
+    wire::{FilterNote, NextBroadcast, ReceiverKind},
 };
 
 /// The broadcasts of a router. The lock of the router's state guards them.
@@ -59,6 +64,23 @@ pub(super) struct Broadcasts {
     retained: Option<Arc<dyn Retained>>,
     stalls: Stalls,
     sharing: Option<Box<Sharing>>,
+    /// Set if the router is for subjects.
+    subjects: Option<Box<SubjectLanes>>,
+}
+
+/// The copy of a broadcast for one lane.
+struct LaneCopy {
+    route: Route,
+    /// Its place in the stream, whether or not the receiver must be told.
+    mark: CopyMark,
+    note: Option<FilterNote>,
+    is_put: bool,
+}
+
+impl LaneCopy {
+    fn new(route: Route, mark: CopyMark) -> Self {
+        Self { route, mark, note: None, is_put: false }
+    }
 }
 
 /// What a broadcast needs of its router.
@@ -70,19 +92,31 @@ pub(super) struct Origin<'a> {
 }
 
 impl Broadcasts {
-    pub(super) fn new(stream: u64) -> Self {
+    pub(super) fn new(stream: u64, subjects: Option<SubjectLanes>) -> Self {
         Self {
             stream,
             next: NextBroadcast::FIRST,
             retained: None,
             stalls: Stalls::default(),
             sharing: None,
+            subjects: subjects.map(Box::new),
         }
     }
 
+    /// `None` unless the router is for subjects.
+    pub(super) fn subjects(&mut self) -> Option<&mut SubjectLanes> {
+        self.subjects.as_deref_mut()
+    }
+
     /// Tells a new lane which broadcasts its receiver is due. `earlier` is the part of the lane that it replaces.
-    pub(super) fn begin_lane(&self, route: &Route, earlier: Option<StreamPart>) {
-        let Self { stream, next, .. } = *self;
+    pub(super) fn begin_lane(&mut self, route: &Route, earlier: Option<StreamPart>) {
+        let Self { stream, mut next, .. } = *self;
+        if let Some(subjects) = &mut self.subjects
+            && route.takes_only_broadcasts()
+        {
+            next = subjects.begin_lane(route, next);
+        }
+
         match route {
             Route::Remote(lane) => {
                 let part = match earlier {
@@ -123,9 +157,9 @@ impl Broadcasts {
 
     // ---- sending ----
 
-    /// Puts a copy of the broadcast `mark` into each lane, and returns the number of copies. Returns `None` if any lane
-    /// cannot accept one yet. Lanes with an id from `first_new_lane` on are left out until their receivers have
-    /// answered.
+    /// Puts a copy of the broadcast `mark` into each lane, and returns the number of copies, including those that
+    /// receivers of subjects do not want. Returns `None` if any lane cannot accept one yet. Lanes with an id from
+    /// `first_new_lane` on are left out until their receivers have answered.
     pub(super) fn put_all<T: Serialize + Clone + Send + 'static>(
         &mut self,
         origin: Origin<'_>,
@@ -134,25 +168,37 @@ impl Broadcasts {
         mark: CopyMark,
         first_new_lane: LaneId,
     ) -> Option<usize> {
-        let admitted = self.admit_copies_or_ask(lanes, mark, first_new_lane)?;
-        let copies = broadcast.put_all(&admitted, mark, origin.writer, |message, bytes| {
-            self.share(origin, lanes, &admitted, message, bytes, mark)
+        let mut copies = self.admit_copies_or_ask(lanes, mark, first_new_lane)?;
+        let first_for_subjects = copies.len();
+        let mut unwanted = 0;
+        if let Some(subjects) = &mut self.subjects {
+            unwanted = subjects.select(broadcast.subject(), &mut copies);
+        }
+
+        broadcast.put_all(&mut copies, origin.writer, |copies, message, bytes| {
+            self.share(origin, lanes, copies, message, bytes)
         });
-        Some(copies)
+        if let Some(subjects) = &mut self.subjects {
+            subjects.on_put(&copies[first_for_subjects..], !broadcast.has_fault());
+        }
+        Some(unwanted + copies.iter().filter(|copy| copy.is_put).count())
     }
 
-    /// Returns the lanes that get a copy of the broadcast `mark`, or `None` if it must wait for any lane. Each lane
-    /// requests the credit that it lacks, and the lanes that hold up the broadcast are recorded.
+    /// Returns the copies of the broadcast `mark`, or `None` if it must wait for any lane. Each lane requests the credit
+    /// that it lacks, and the lanes that hold up the broadcast are recorded. [`SubjectLanes`] decide for themselves.
     fn admit_copies_or_ask(
         &mut self,
         lanes: &Lanes,
         mark: CopyMark,
         first_new_lane: LaneId,
-    ) -> Option<Vec<Route>> {
-        let admissions: Vec<_> =
-            lanes.active().map(|route| route.admit_copy_or_ask(first_new_lane)).collect();
+    ) -> Option<Vec<LaneCopy>> {
+        let is_for_subjects = self.subjects.is_some();
+        let admissions: Vec<_> = lanes
+            .active_except(is_for_subjects)
+            .map(|route| route.admit_copy_or_ask(first_new_lane))
+            .collect();
         let lanes_with = |wanted: CopyAdmission| {
-            let lanes = lanes.active().zip(&admissions);
+            let lanes = lanes.active_except(is_for_subjects).zip(&admissions);
             lanes
                 .filter(move |(_, admission)| **admission == wanted)
                 .map(|(route, _)| route)
@@ -168,32 +214,43 @@ impl Broadcasts {
                 lane.update(|out| out.begin_at(mark.following()));
             }
         }
-        Some(lanes_with(CopyAdmission::Admitted).cloned().collect())
+        let admitted = lanes_with(CopyAdmission::Admitted);
+        Some(admitted.map(|route| LaneCopy::new(route.clone(), mark)).collect())
     }
 
-    /// [Encodes](Sharing::encode) a message once for all `admitted` lanes to other nodes, if there are enough of them.
+    /// [Encodes](Sharing::encode) a message once for all `copies` to other nodes, if there are enough of them.
     fn share(
         &mut self,
         origin: Origin<'_>,
         lanes: &Lanes,
-        admitted: &[Route],
+        copies: &[LaneCopy],
         message: &Outgoing,
         bytes: u32,
-        mark: CopyMark,
     ) -> Option<SharedCopy> {
         let Origin { namespace, peers, writer } = origin;
-        let remote = admitted.iter().filter(|route| matches!(route, Route::Remote(_)));
+        let mut remote = copies.iter().filter(|copy| matches!(copy.route, Route::Remote(_)));
         let count = remote.clone().count();
         let min_lanes = if peers.shared.config.broadcasts.eager { 1 } else { 2 };
         if count < min_lanes {
             return None;
         }
 
+        // All lanes get the same bytes. If any lane needs a mark, all get it, which does no harm in the others.
+        let mut mark = remote.find_map(|copy| copy.route.mark(copy.mark));
+        if let Some(subjects) = &self.subjects {
+            // A tree would carry the message to all its followers.
+            if !subjects.is_wanted_everywhere() {
+                return None;
+            }
+            // These lanes have numbers of their own.
+            mark = None;
+        }
+
         let sharing = self.sharing.get_or_insert_with(|| {
             Box::new(Sharing::new(peers.new_source(namespace.clone(), self.stream)))
         });
         sharing.follow(lanes);
-        sharing.encode(remote, count, message, bytes, mark, writer.max_message())
+        sharing.encode(count, message, bytes, mark, writer.max_message())
     }
 
     /// The source of the shared encodings. `None` until a broadcast has gone to several lanes.
@@ -267,7 +324,10 @@ impl Broadcasts {
     /// Tells a receiver that has missed the last broadcasts which one comes next. If its lane cannot do that yet, the
     /// receiver stays marked.
     pub(super) fn tell_missed(&self, route: &Route) {
-        let Self { stream, next, .. } = *self;
+        let stream = self.stream;
+        let own_next = self.subjects.as_ref().and_then(|subjects| subjects.next_of(route));
+        let next = own_next.unwrap_or(self.next);
+
         let is_behind = route.ahead().next_copy.load(Ordering::Relaxed) < next.number;
         let is_told = match route {
             _ if !is_behind => true,
@@ -319,6 +379,11 @@ impl Route {
         if is_first {
             self.watch_process();
         }
+    }
+
+    /// Records that the lane has missed a copy for which it had room. The caller holds the lock of the router's state.
+    fn on_missed(&self) {
+        self.ahead().has_missed.store(true, Ordering::Release);
     }
 
     /// Whether the lane may accept a copy (rule `broadcast-copies`). If it lacks credit for that, requests some. Lanes
@@ -457,11 +522,13 @@ pub(super) fn only_awaits_copies(out: &OutLaneState) -> bool {
     out.lane.unsettled() > 0 && has_only_copies && !is_sending
 }
 
-/// The metadata of a copy with this mark.
-fn marked(message: &Outgoing, mark: Option<CopyMark>) -> Option<Meta> {
+/// The metadata of a copy with this mark and this note.
+fn marked(message: &Outgoing, mark: Option<CopyMark>, note: Option<FilterNote>) -> Option<Meta> {
     let mut meta = message.meta.clone();
-    if mark.is_some() {
-        meta.get_or_insert_default().copy = mark;
+    if mark.is_some() || note.is_some() {
+        let meta = meta.get_or_insert_default();
+        meta.copy = mark;
+        meta.note = note.map(Box::new);
     }
     meta
 }

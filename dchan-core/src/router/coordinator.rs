@@ -8,7 +8,8 @@
 //! clients ──▶ calls ──────┤
 //! senders ──▶ broadcast ──┼──▶ dispatch ──▶ the backlog and the set of lanes
 //! the node ─▶ receivers ──┤
-//! lanes ────▶ events ─────┘
+//! lanes ────▶ events ─────┤
+//! lanes ────▶ subjects ───┘
 //! ```
 //!
 //! A message is *in flight* from when it is accepted until its outcome is known, in a lane or in the backlog. A
@@ -21,6 +22,7 @@ mod dispatch;
 mod events;
 mod receivers;
 mod send;
+mod subjects;
 
 use std::sync::{Arc, OnceLock, Weak, atomic::AtomicBool};
 
@@ -33,7 +35,7 @@ use super::{
     admission::{Demand, Line, RequestOrder},
     backlog::Backlog,
     breaker::Breaker,
-    broadcast::{BroadcastTurns, Broadcasts},
+    broadcast::{BroadcastTurns, Broadcasts, SubjectLanes},
     fate::Reason,
     flush::{Flush, Flushes},
     gate::Gate,
@@ -47,6 +49,7 @@ use super::{
 };
 use crate::{
     Namespace, NodeId,
+    base::Erased,
     budget::MemoryReservation,
     changes::Changes,
     lane::{Destination, Ledger, Lost},
@@ -137,6 +140,10 @@ impl Router {
         let first_turn = random.usize(..);
         let stream = peers.shared.unique_number();
 
+        let subjects = choice
+            .is_for_subjects()
+            .then(|| SubjectLanes::new(stream, peers.shared.replay_budget.clone()));
+
         let state = State {
             lanes: Dispatched::default(),
             slot_lanes: SlotLanes::default(),
@@ -144,7 +151,7 @@ impl Router {
             memory: Dispatched::new(peers.shared.budget.clone()),
             random,
             flushes: Flushes::default(),
-            broadcasts: Broadcasts::new(stream),
+            broadcasts: Broadcasts::new(stream, subjects),
             retired: Ledger::default(),
             holders: Holders::default(),
         };
@@ -320,6 +327,9 @@ impl Router {
     pub(crate) async fn flush(&self) {
         let flush =
             self.change(|dispatch| FlushGuard { router: self, flush: dispatch.begin_flush() });
+        if self.choice.is_for_subjects() {
+            Erased::new(self.flush_subjects()).await;
+        }
         while !flush.is_done() {
             self.wait_for_settling(|| flush.is_done()).await;
         }
@@ -354,6 +364,7 @@ impl Router {
 
     /// Waits until nothing that was accepted here is in flight.
     pub(crate) async fn drain(&self) {
+        self.replay_to_all().await;
         while self.ledger().in_flight > 0 {
             self.state.lock().lanes.request_prompt_ack();
             self.wait_for_settling(|| self.ledger().in_flight == 0).await;

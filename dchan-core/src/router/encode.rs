@@ -79,6 +79,11 @@ pub(crate) fn on_private_sender() {
     HAS_PRIVATE_SENDER.set(true);
 }
 
+/// Whether a value had [a private sender](on_private_sender) since the last call on this thread.
+pub(super) fn take_has_private_sender() -> bool {
+    HAS_PRIVATE_SENDER.take()
+}
+
 /// Removes the objects that were [registered](pass) while a value was encoded. `None` if there are none, which is cheap
 /// to find out.
 #[inline]

@@ -103,6 +103,15 @@ impl Lanes {
         self.active.values()
     }
 
+    /// The active lanes, without those to receivers of subjects if `except_subjects`. Those are not even read.
+    pub(super) fn active_except(&self, except_subjects: bool) -> impl Iterator<Item = &Route> {
+        let is_left_out = move |id: &ReceiverId| except_subjects && id.takes_only_broadcasts();
+        self.active
+            .iter()
+            .filter(move |(id, _)| !is_left_out(id))
+            .map(|(_, route)| route)
+    }
+
     /// The active lanes to other processes.
     pub(super) fn active_remote(&self) -> impl Iterator<Item = &Arc<OutLane>> {
         self.active().filter_map(|route| match route {

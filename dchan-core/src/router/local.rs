@@ -46,7 +46,7 @@ use crate::{
     NodeId, ReceiverId,
     base::retry::Failure,
     id::JobOrigin,
-    inbox::{AckUrgency, AnnouncedType, Body, Core, Inbox, LocalSender},
+    inbox::{AckUrgency, AnnouncedType, Body, Core, Inbox, LocalSender, SharedSummaries},
     lane::{AccountId, Content, Copied, Encoding, Ledger, Message, Meta, Outcome, Returned},
     peers::{Ahead, ServerLoad, Slot},
     wire::{Flags, NackReason, NextBroadcast, ReceiverKind},
@@ -503,6 +503,11 @@ impl LocalLane {
             returned.push(Returned::skipped(message, self.receiver()));
         }
         Ok(returned)
+    }
+
+    /// `None` unless the receiver is one of subjects.
+    pub(super) fn summaries(&self) -> Option<Arc<SharedSummaries>> {
+        self.inbox.read(Core::summaries)
     }
 
     // ---- lanes to workers, which settle jobs individually ----

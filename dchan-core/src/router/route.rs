@@ -8,6 +8,7 @@ use super::LocalLane;
 use crate::{
     ReceiverId,
     lane::{Ledger, Target},
+    link::AlertGuard,
     peers::{Ahead, OutLane, OutLaneState, Shared, stop_lane},
     wire::ReceiverKind,
 };
@@ -113,6 +114,19 @@ impl Route {
     /// Whether a dial of the receiver's node has failed, and there was no connection since.
     pub(super) fn is_unreachable(&self) -> bool {
         matches!(self, Self::Remote(lane) if lane.is_unreachable())
+    }
+
+    /// Has the silence of the receiver's node noticed soon, for as long as the result lives.
+    pub(super) fn keep_alert(&self) -> Option<AlertGuard> {
+        match self {
+            Self::Remote(lane) => Some(lane.peer()?.keep_alert()),
+            Self::Local(_) => None,
+        }
+    }
+
+    /// See [`OutLane::is_out_of_reach`].
+    pub(super) fn is_out_of_reach(&self) -> bool {
+        matches!(self, Self::Remote(lane) if lane.is_out_of_reach())
     }
 
     /// As [`is_answered`](Self::is_answered), and requests an answer. An idle lane does not attach itself to a new

@@ -11,9 +11,10 @@ use tokio::task::yield_now;
 
 use super::{HEADER, Table, buffer::Received, message::ErasedMessage, table::Subscriber};
 use crate::{
-    Headers, Receiver, RecvError,
+    Receiver, RecvError,
     channel::{Filter, Filtered},
-    lane::CopyMark,
+    lane::{AccountId, Meta},
+    summary::Recipients,
 };
 
 /// After how many messages and deliveries the dispatcher lets other tasks run, among them the readers.
@@ -24,6 +25,17 @@ pub(crate) struct Dispatcher {
     table: Arc<Table>,
     /// The subscribers of the current message.
     matches: Vec<Arc<Subscriber>>,
+}
+
+/// What the metadata of the current message has shown.
+#[derive(Default)]
+struct Seen {
+    /// It has a mark, and is not the first message of its publisher.
+    has_published_before: bool,
+    /// It stands for messages that these subscriptions have missed.
+    lost_for: Option<Recipients>,
+    /// It has come in this lane, and no subscription matches it.
+    unwanted_in: Option<AccountId>,
 }
 
 /// A receiver without its message type.
@@ -54,15 +66,9 @@ impl Dispatcher {
     /// Handles one message or gap, and returns the number of subscriptions that it concerned. Returns `None` when the
     /// node has stopped.
     fn poll_step(&mut self, cx: &mut Context<'_>) -> Poll<Option<usize>> {
-        let mut has_published_before = false;
-        let mut filter = |headers: &Headers, mark: Option<CopyMark>| {
-            self.matches.clear();
-            if let Some(subject) = headers.get(HEADER) {
-                self.table.find(subject, &mut self.matches);
-                // A retained broadcast, which has a time, may be from before this receiver.
-                has_published_before =
-                    mark.is_some_and(|mark| mark.number > 1 && mark.time.is_none());
-            }
+        let mut seen = Seen::default();
+        let mut filter = |meta: &Meta, lane: Option<AccountId>| {
+            seen = Seen::of(meta, lane, &self.table, &mut self.matches);
             !self.matches.is_empty()
         };
         let Poll::Ready(next) = self.source.poll_next(cx, &mut filter) else {
@@ -85,16 +91,31 @@ impl Dispatcher {
         let mut deliveries = self.matches.len();
         // A gap that is due need not precede a message that continues its lane.
         if self.table.inbox.missed.take_restart() {
-            if has_published_before {
+            if seen.has_published_before {
                 self.table.roster.lock().on_late_start(from);
             }
             deliveries += self.table.report_due_gap();
+        }
+        if let Some(recipients) = seen.lost_for {
+            deliveries += self.table.report_gap_to(recipients);
+        }
+        if let Some(lane) = seen.unwanted_in {
+            self.count_unwanted(lane, bytes);
         }
         if let Some(received) = received {
             self.deliver(&received, bytes);
         }
         self.matches.clear();
         Poll::Ready(Some(deliveries))
+    }
+
+    /// Counts a message without a subscriber towards the summary of its lane.
+    fn count_unwanted(&self, lane: AccountId, bytes: usize) {
+        let summaries = &self.table.summaries;
+        let needs_summary = summaries.lock().on_unwanted(lane, bytes as u64);
+        if needs_summary {
+            summaries.changed.notify_one();
+        }
     }
 
     /// Gives the current message to its subscribers.
@@ -104,6 +125,37 @@ impl Dispatcher {
             if let Some(reader) = reader {
                 reader.wake();
             }
+        }
+    }
+}
+
+impl Seen {
+    /// Looks at a copy before it is decoded, and returns in `matches` the subscribers that get it.
+    fn of(
+        meta: &Meta,
+        lane: Option<AccountId>,
+        table: &Table,
+        matches: &mut Vec<Arc<Subscriber>>,
+    ) -> Self {
+        matches.clear();
+        let subject = meta.headers.get(HEADER);
+        if let Some(subject) = subject {
+            table.find(subject, matches);
+        }
+        let unwanted_in = lane.filter(|_| matches.is_empty());
+
+        // This cannot wait until the copy is taken, because that may remove its lane.
+        let note = meta.note.as_deref().copied();
+        let recipients =
+            lane.map_or(Recipients::ALL, |lane| table.summaries.lock().on_copy(lane, note));
+        matches.retain(|subscriber| recipients.include(subscriber.ticket));
+
+        // A retained broadcast, which has a time, may be from before this receiver.
+        let is_late = meta.copy.is_some_and(|mark| mark.number > 1 && mark.time.is_none());
+        Self {
+            has_published_before: is_late && (subject.is_some() || note.is_some()),
+            lost_for: matches!(recipients, Recipients::Lost(_)).then_some(recipients),
+            unwanted_in,
         }
     }
 }

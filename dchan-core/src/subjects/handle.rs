@@ -8,7 +8,7 @@ use tokio::task::yield_now;
 use super::{
     HEADER, OpenName, PublishError, SubscribeError, Subscription, subscription::RawSubscription,
 };
-use crate::{FlushError, Headers, Namespace, Sender, base::environment, pattern::check_subject};
+use crate::{FlushError, Headers, Namespace, Sender, pattern::check_subject};
 
 /// Publishes and subscribes to the [subjects](crate::subjects) of one name. Created by
 /// [`Node::subjects`](crate::Node::subjects).
@@ -34,8 +34,8 @@ impl<T> Subjects<T> {
     /// Subscribes to the subjects that match a pattern, in which `*` stands for any one part between dots, and a final
     /// `>` for one or more. Pass a user's text through [`literal_part`](super::literal_part) first.
     ///
-    /// The subscription gets all that is published on any node after this has returned. This sends no message, and needs
-    /// no quorum.
+    /// The subscription gets all that is published on any node after this has returned. This waits for nothing, and needs
+    /// no quorum. The publishers learn of it a moment later, and then send what it has missed.
     ///
     /// # Errors
     ///
@@ -55,15 +55,20 @@ impl<T> Subjects<T> {
     ///
     /// Returns a [`SubscribeError`] if the handle only publishes, or if the node has stopped.
     pub fn inbox(&self) -> Result<Subscription<T>, SubscribeError> {
-        self.subscribe(&unique_subject())
+        let table = self.name.table.as_ref().ok_or(SubscribeError::PublishOnly)?;
+        self.subscribe(&table.unique_inbox())
     }
 
-    /// Waits until the channel's [plain receivers](crate::Node::receiver) have taken what was published so far, as
-    /// [`Sender::flush`] does. It does not wait for subscriptions.
+    /// Waits until all subscriptions have what this process has published so far, so that it can exit. That usually takes
+    /// one round trip.
+    ///
+    /// It stops waiting for a process that is silent for [`Times::suspect`](crate::Times::suspect), whose subscriptions
+    /// get the messages later, or a gap. It waits for the channel's [plain receivers](crate::Node::receiver) as
+    /// [`Sender::flush`] does.
     ///
     /// # Errors
     ///
-    /// Returns a [`FlushError`] if some messages may not have been taken.
+    /// Returns a [`FlushError`] if a receiver was lost with messages that it may not have taken.
     pub async fn flush(&self) -> Result<(), FlushError> {
         self.sender.flush().await
     }
@@ -72,8 +77,9 @@ impl<T> Subjects<T> {
 impl<T: Serialize + Clone + Send + 'static> Subjects<T> {
     /// Publishes a message to all subscriptions that match `subject`, on all nodes.
     ///
-    /// Returns the number of the channel's receivers that get a copy. Each process that has the name open is one, whether
-    /// or not it has a subscription.
+    /// Returns the number of the channel's receivers that could get a copy. Each process that has the name open is one,
+    /// although the message is sent only to those that may have a subscription for it. The value is kept for up to 4 s,
+    /// for the subscriptions that this process has not heard of yet.
     ///
     /// This waits for no subscriber and needs no quorum. Only a [plain receiver](crate::Node::receiver) of the channel
     /// applies backpressure, as it does to any [broadcast](Sender::broadcast).
@@ -133,8 +139,4 @@ impl<T> fmt::Debug for Subjects<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Subjects").field("name", self.name()).finish()
     }
-}
-
-fn unique_subject() -> String {
-    format!("inbox.{:032x}", environment::unique_id())
 }

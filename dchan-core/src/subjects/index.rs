@@ -59,13 +59,10 @@ impl<S> Index<S> {
         }
     }
 
-    /// Appends the lists of all patterns that match a subject to `found`.
-    pub(super) fn find(&self, subject: &str, found: &mut Vec<S>)
-    where
-        S: Clone,
-    {
+    /// Calls `found` with the list of each pattern that matches a subject. Some of the lists may be empty.
+    pub(super) fn find(&self, subject: &str, found: &mut dyn FnMut(&[S])) {
         if let Some(list) = self.exact.get(subject) {
-            found.extend_from_slice(list);
+            found(list);
         }
         // A reply is only for the subscriber that has asked for it.
         if !is_inbox(subject) {
@@ -104,16 +101,13 @@ impl<S> Branch<S> {
         }
     }
 
-    fn find(&self, rest: Option<&str>, found: &mut Vec<S>)
-    where
-        S: Clone,
-    {
+    fn find(&self, rest: Option<&str>, found: &mut dyn FnMut(&[S])) {
         let Some((part, rest)) = rest.map(split_first) else {
-            found.extend_from_slice(&self.end);
+            found(&self.end);
             return;
         };
 
-        found.extend_from_slice(&self.any_rest);
+        found(&self.any_rest);
         if let Some(branch) = &self.any_part {
             branch.find(rest, found);
         }
@@ -175,7 +169,7 @@ mod tests {
 
             for (first, pattern) in patterns.iter().enumerate() {
                 let mut found = Vec::new();
-                index.find(&subject, &mut found);
+                index.find(&subject, &mut |list| found.extend_from_slice(list));
                 found.sort_unstable();
 
                 let mut expected: Vec<usize> = (first..patterns.len()).collect();

@@ -1,7 +1,7 @@
 //! Publish and subscribe by subject, for transient events such as chat messages and cache invalidations.
 //!
 //! Open a name once in each process with [`Node::subjects`](crate::Node::subjects). Subscribing and unsubscribing then
-//! send no message, so a process can have a subscription for each room, user or request.
+//! wait for nothing and need no quorum, so a process can have a subscription for each room, user or request.
 //!
 //! ```
 //! # use dchan_core::{Node, RecvError};
@@ -26,9 +26,8 @@
 //! user's text through [`literal_part`] before you put it into a subject or a pattern.
 //!
 //! The name is that of a channel. Each message is a [broadcast](crate::Sender::broadcast) with its subject in the header
-//! [`dchan-subject`](HEADER), so its type can evolve, and taps, traces and plain receivers work. Each process that has
-//! the name open receives all its messages, unless it [only publishes](crate::OpenSubjects::publish_only), and decodes
-//! those for which it has a subscription.
+//! [`dchan-subject`](HEADER), so its type can evolve, and taps, traces and plain receivers work. A publisher sends
+//! it only to the processes that may have a subscription for it.
 
 mod buffer;
 mod dispatcher;
@@ -57,4 +56,4 @@ pub use self::{
 };
 
 /// The header that has the subject of a message. A message without it matches no subscription.
-pub const HEADER: &str = "dchan-subject";
+pub const HEADER: &str = crate::pattern::SUBJECT_HEADER;

@@ -12,7 +12,8 @@ use bytes::{Buf, Bytes};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Counted, Heartbeat, LateDone, Report, ReportAck, Skipped, TreeNote, WireError, encode,
+    Counted, Heartbeat, LateDone, Report, ReportAck, Skipped, TreeNote, UpdatePart, WireError,
+    encode,
 };
 use crate::{
     Addr, Boot, Breach, ClusterId, Incarnation, LaneId, NodeId, Version,
@@ -73,6 +74,8 @@ pub(crate) enum Control {
     View(Version),
     /// How busy the server of a lane is. Only lanes that have [asked](super::Notice::FollowLoad) get this.
     Load(LaneId, Load),
+    /// What a receiver of subjects wants. Only lanes that have [offered](super::Notice::Filter) to filter get this.
+    Summary(LaneId, Box<UpdatePart>),
 }
 
 /// The busy slots of a server, as it reports them to one lane (rule `call-load`).
@@ -299,7 +302,7 @@ impl Control {
             Self::Report(report) => Some(report.lane),
             Self::LateDone(late) => Some(late.lane),
             Self::Reclaim(lane) | Self::Stop(lane) | Self::NotFound(lane) => Some(*lane),
-            Self::Kind(lane, _) | Self::Load(lane, _) => Some(*lane),
+            Self::Kind(lane, _) | Self::Load(lane, _) | Self::Summary(lane, _) => Some(*lane),
             _ => None,
         }
     }

@@ -11,7 +11,7 @@
 use bytes::{Buf, BufMut, Bytes};
 use serde::{Deserialize, Serialize};
 
-use super::{Flags, Records, Reference, WireError, encode};
+use super::{FilterState, Flags, Records, Reference, WireError, encode};
 use crate::{Frame, Namespace, ReceiverId, Version, codec::schema::MAX_SCHEMA_BYTES};
 
 /// The length of a data frame's header, in bytes. Records follow it.
@@ -81,6 +81,8 @@ pub(crate) enum Notice {
     Senders(SenderFates),
     /// Asks a server to report its [load](super::Load) for as long as the lane is in this connection (rule `call-load`).
     FollowLoad,
+    /// Tells a receiver of subjects that the lane can use a summary, and which updates it has (rule `summary-reconnect`).
+    Filter(FilterState),
 }
 
 /// What has become of one node's senders of a private channel. It counts from the start of the lane, so each connection
@@ -399,6 +401,7 @@ mod tests {
             Notice::BlockedByPermits { limit: 4 },
             Notice::Senders(SenderFates { losses: 2, is_final: true }),
             Notice::FollowLoad,
+            Notice::Filter(FilterState { sequence: 9, ..FilterState::default() }),
         ] {
             let encoded = LaneFrame::Notice(notice).encode_plain().unwrap();
             assert!(

@@ -10,6 +10,7 @@ mod record;
 mod recorded_tests;
 mod report;
 mod skipped;
+mod summary;
 mod tree;
 
 use crate::Breach;
@@ -28,6 +29,10 @@ pub(crate) use record::{
 };
 pub(crate) use report::{Counted, LateDone, NackReason, Report, ReportAck};
 pub(crate) use skipped::Skipped;
+pub(crate) use summary::{
+    APPLIED_ALL, Began, Entry, FilterNote, FilterRequest, FilterState, Numbers, Update, UpdateKind,
+    UpdatePart,
+};
 pub(crate) use tree::{Digest, Order, Part, Reference, Status, StreamId, Ticket, TreeNote};
 
 /// The protocol version. Nodes with different versions refuse each other.

@@ -14,20 +14,21 @@ use crate::{
     channel::decode::ValueSlot,
     codec::schema::{DecodeSlot, Misfit, ReceivedType},
     inbox::Inbox,
-    lane::{CopyMark, ErasedQueue},
+    lane::{AccountId, ErasedQueue, Meta},
     router::LocalItem,
     trace_context,
 };
 
-/// Decides by the headers of a message whether it is decoded. It also sees the mark of a broadcast that has one.
-pub(crate) type Filter<'a> = &'a mut dyn FnMut(&Headers, Option<CopyMark>) -> bool;
+/// Decides by the metadata of a broadcast whether it is decoded. It is called once for each that has any, and also gets
+/// the lane of one that may come from another process.
+pub(crate) type Filter<'a> = &'a mut dyn FnMut(&Meta, Option<AccountId>) -> bool;
 
 /// A message that a receiver has taken.
 pub(crate) struct Filtered<M> {
     pub(crate) from: NodeId,
     /// `None` if the filter has rejected the message, or it has no headers.
     pub(crate) message: Option<M>,
-    /// The encoded size of an accepted message.
+    /// The encoded size of the message.
     pub(crate) bytes: usize,
 }
 
@@ -91,11 +92,11 @@ impl RawReceiver {
             return Poll::Ready(Ok(None));
         };
         let from = metadata.from;
+        let bytes = headers.size() + slot.bytes;
         if !slot.is_accepted {
-            return Poll::Ready(Ok(Some(Filtered { from, message: None, bytes: 0 })));
+            return Poll::Ready(Ok(Some(Filtered { from, message: None, bytes })));
         }
 
-        let bytes = headers.size() + slot.bytes;
         let mut message = Delivery::new((), metadata, headers);
         if trace_context::is_used() {
             message.channel = Some(self.inbox.namespace.clone());
@@ -112,14 +113,14 @@ impl Delivery<()> {
 }
 
 impl ValueSlot for FilteringSlot<'_> {
-    fn on_headers(&mut self, headers: &Headers, mark: Option<CopyMark>) {
-        self.is_accepted = (self.filter)(headers, mark);
+    fn on_meta(&mut self, meta: &Meta, lane: Option<AccountId>) {
+        self.is_accepted = (self.filter)(meta, lane);
     }
 
     fn pop_from(&mut self, queue: &mut dyn ErasedQueue) -> Option<LocalItem<()>> {
         let item = self.slot.pop_from(queue)?;
         if let Some(meta) = &item.meta {
-            self.on_headers(&meta.headers, meta.copy);
+            self.on_meta(meta, None);
             // The size of a value from this process includes its headers.
             self.bytes = (item.bytes as usize).saturating_sub(meta.headers.size());
         }
@@ -144,10 +145,10 @@ impl DecodeSlot for FilteringSlot<'_> {
         message: &[u8],
         type_key: u64,
     ) -> Result<(), Misfit> {
+        self.bytes = message.len();
         if !self.is_accepted {
             return Ok(());
         }
-        self.bytes = message.len();
         self.slot.decode_as(announced, message, type_key)
     }
 }

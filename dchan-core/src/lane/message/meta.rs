@@ -16,7 +16,7 @@ use crate::{
     Headers, JobId,
     headers::{HeaderBlock, put_block},
     lane::RecordWriter,
-    wire::Flags,
+    wire::{FilterNote, Flags},
 };
 
 /// The keys of the entries that the sending node adds to the block: see `docs/internals/wire.md`.
@@ -26,10 +26,11 @@ const FENCE_KEY: &str = "dchan.fence";
 const ATTEMPT_KEY: &str = "dchan.attempt";
 const TOPIC_KEY: &str = "dchan.topic";
 const COPY_KEY: &str = "dchan.copy";
+const NOTE_KEY: &str = "dchan.note";
 
 /// Everything that accompanies the content of a message. Most messages have none of it.
 ///
-/// The first five fields are sent to the receiver. The others stay in the sending process.
+/// The first six fields are sent to the receiver. The others stay in the sending process.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Meta {
     pub(crate) headers: Headers,
@@ -41,6 +42,8 @@ pub(crate) struct Meta {
     pub(crate) attempt: Option<Box<Attempt>>,
     /// Identifies a copy of a broadcast, unless it follows the previous copy in its lane.
     pub(crate) copy: Option<CopyMark>,
+    /// Says for which subscriptions a copy is, if its publisher has applied an update since the previous one.
+    pub(crate) note: Option<Box<FilterNote>>,
     /// The hash of the key that selects the receiver (rule `lane-keys`).
     pub(crate) key: Option<Key>,
     pub(crate) destination: Destination,
@@ -119,6 +122,7 @@ impl Meta {
             attempt.topic = node.get(TOPIC_KEY).map(Box::from);
         }
         self.copy = node.get(COPY_KEY).and_then(CopyMark::parse);
+        self.note = node.get(NOTE_KEY).and_then(FilterNote::parse).map(Box::new);
     }
 
     /// Returns the mark in the block in front of a message, which was validated when it arrived.
@@ -155,7 +159,7 @@ impl Meta {
     /// Whether this node adds entries to the block. Only a job with a `loan` has an attempt.
     #[inline]
     fn has_node_entries(&self) -> bool {
-        self.job.is_some() || self.loan.is_some() || self.copy.is_some()
+        self.job.is_some() || self.loan.is_some() || self.copy.is_some() || self.note.is_some()
     }
 
     /// Returns the entries that this node adds to the block, behind the headers of the application.
@@ -184,6 +188,9 @@ impl Meta {
         }
         if let Some(mark) = self.copy {
             add(COPY_KEY, format_args!("{mark}"));
+        }
+        if let Some(note) = &self.note {
+            add(NOTE_KEY, format_args!("{note}"));
         }
         entries
     }
@@ -270,6 +277,7 @@ mod tests {
                 time: Some(12),
                 is_late: true,
             }),
+            note: Some(Box::new(FilterNote::Applied(13))),
             ..Meta::default()
         };
 
@@ -283,6 +291,7 @@ mod tests {
         assert_eq!(read.headers, sent.headers);
         assert_eq!((read.job, read.loan, read.copy), (sent.job, sent.loan, sent.copy));
         assert_eq!(read.attempt, sent.attempt);
+        assert_eq!(read.note, sent.note);
         assert_eq!((flags, &message[..]), (Flags::default(), &b"value"[..]));
     }
 }

@@ -16,7 +16,7 @@ use crate::{
     Change, Namespace, NamespaceError, Node, ReceiverId,
     base::Erased,
     channel::{HostNode, OpenError, RawReceiver, Receiver, Settings},
-    inbox::{Gaps, Inbox},
+    inbox::{Gaps, Inbox, SharedSummaries},
     lane::{DEFAULT_CAPACITY, Volume},
     log::clamp_setting,
     node::{Inner, guard::NodeGuard, tap::TapHost},
@@ -237,7 +237,8 @@ impl ReceiverOptions {
                 inbox.with(|core| core.set_may_miss());
             }
             if self.is_for_subjects {
-                inbox.with(|core| core.set_for_subjects());
+                let summaries = Arc::new(SharedSummaries::new(inner.shared.started));
+                inbox.with(|core| core.set_for_subjects(summaries));
             }
             if self.report_gaps {
                 inbox.missed.report(Gaps::All);

@@ -42,6 +42,8 @@ pub(super) struct Attachment {
     pub(super) told_next: u64,
     /// The peer has got [`Notice::Unlisted`].
     told_unlisted: bool,
+    /// The peer has got the last request in a [`Notice::Filter`].
+    pub(super) told_filter: bool,
     pub(super) server: ServerReports,
 }
 

@@ -135,6 +135,9 @@ impl ReadyLane for OutLane {
             batch.push(notice);
         }
         state.push_stream_notices(batch);
+        if state.lane.is_attached() {
+            state.push_filter_notice(batch);
+        }
         if state.is_unlisted
             && state.lane.is_attached()
             && let Some(notice) = state.attachment.take_unlisted_notice(self.id)
@@ -148,7 +151,10 @@ impl ReadyLane for OutLane {
         let mut carrier = source.as_ref().map(|source| source.carrier(self, me, connection));
         let more = lane.poll_with(connection, batch, budget, &mut carrier);
         drop(carrier);
+
+        // These notices follow the `Attach` without waiting for its answer.
         state.push_load_notice(batch);
+        state.push_filter_notice(batch);
 
         // Only bytes that the lane could send now count towards the connection's limit.
         let unsent_after = if more { state.lane.unsent_bytes() } else { 0 };

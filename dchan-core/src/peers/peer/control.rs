@@ -19,7 +19,7 @@ use crate::{
     id::ConnectionNumber,
     link::{Alert, Endpoint, PeerHealth, ProtocolError},
     peers::{SenderRequest, call_back::CallBackRequest, relay::RelayRequest, requests::Responder},
-    wire::{Control, Heartbeat},
+    wire::{Control, Heartbeat, Update},
 };
 
 /// The maximum number of request frames between two heartbeats on a connection that still counts as idle. A node that
@@ -51,6 +51,7 @@ impl Peer {
             // From the receivers of outgoing lanes.
             Control::Kind(id, kind) => self.on_kind(id, kind),
             Control::Load(id, load) => self.on_load(connection, id, load),
+            Control::Summary(id, part) => self.on_summary(connection, id, *part)?,
             Control::Resumed(resumed) => self.on_resumed(connection, &resumed)?,
             Control::Credit(credit) => self.on_credit(connection, &credit)?,
             Control::Reclaim(id) => self.on_reclaim(connection, id)?,
@@ -187,6 +188,15 @@ impl Peer {
         Some(version)
     }
 
+    /// The earliest time that the clock of the peer in `connection` can have shown at `time` on this node's.
+    fn earliest_at_peer(&self, connection: ConnectionNumber, time: u64) -> u64 {
+        let state = self.state.lock();
+        if state.link().connection() != connection {
+            return 0;
+        }
+        state.heartbeats().earliest_at_peer(time)
+    }
+
     /// Records whether the peer is silent in `connection`. On a change, suspends or resumes the lanes to it.
     fn set_suspect(&self, connection: ConnectionNumber, suspect: bool) {
         let mut state = self.state.lock();
@@ -303,6 +313,13 @@ impl Endpoint for Arc<Peer> {
         controls: &mut VecDeque<Control>,
     ) {
         controls.extend(self.incoming.take_all_updates(connection, lanes));
+        for control in controls.iter_mut() {
+            if let Control::Summary(_, part) = control
+                && let Some(Update { began: Some(began), .. }) = &mut part.update
+            {
+                began.time = self.earliest_at_peer(connection, began.time);
+            }
+        }
 
         // Other senders wait for the credit that a lane is asked to return.
         if controls.iter().any(|control| matches!(control, Control::Reclaim(_))) {

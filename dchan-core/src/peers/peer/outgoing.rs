@@ -14,14 +14,15 @@ use std::{
 
 use super::{Peer, state::GivenUpLane};
 use crate::{
-    Frame, LaneId, Namespace, ReceiverId,
+    Breach, Frame, LaneId, Namespace, ReceiverId,
     id::ConnectionNumber,
     lane::{LaneFault, Outbound, Returned},
     link::ProtocolError,
     peers::{LaneOwner, OutLane, late::MAX_JOBS_PER_MESSAGE},
+    summary::TooManyEntries,
     wire::{
         Closed, Control, Counted, Credit, LaneFrame, LateDone, Load, ReceiverKind, Report,
-        ReportAck, Resumed,
+        ReportAck, Resumed, UpdatePart,
     },
 };
 
@@ -114,6 +115,25 @@ impl Peer {
         if let Some(lane) = self.out_lane(id) {
             lane.on_load(connection, load);
         }
+    }
+
+    /// Passes a part of the summary of a receiver of subjects on to the router of its lane.
+    pub(super) fn on_summary(
+        &self,
+        connection: ConnectionNumber,
+        id: LaneId,
+        part: UpdatePart,
+    ) -> Result<(), ProtocolError> {
+        let Some(lane) = self.out_lane(id) else {
+            return Ok(());
+        };
+        let Some(owner) = lane.owner() else {
+            return Ok(());
+        };
+
+        owner.on_summary(&lane, connection, part).map_err(|TooManyEntries| {
+            ProtocolError::new(Breach::TooLarge, format!("lane {id}: a summary of more than 8 MiB"))
+        })
     }
 
     /// Handles `Resumed`, the answer to a lane's `Attach` in this connection (rule `lane-reconnect`).

@@ -171,9 +171,7 @@ impl Peer {
     /// An address counts as shared if a running node had it while the peer was still heard.
     fn is_replaced_by(&self, other: &Hello) -> bool {
         let state = self.state.lock();
-        let (Some(known), Some(last_heard)) =
-            (state.link().hello(), state.last_heard(self.shared.started))
-        else {
+        let (Some(known), Some(last_heard)) = (state.link().hello(), state.last_heard()) else {
             return false;
         };
         let is_successor = other.node != self.id
@@ -215,7 +213,7 @@ impl Peer {
         }
 
         let state = self.state.lock();
-        let last_heard = state.last_heard(self.shared.started);
+        let last_heard = state.last_heard();
         // If the address has never led to the running peer, it may belong to any other node that advertises it.
         let was_never_reached =
             matches!(state.detector().port(), Port::Unreachable | Port::Doubtful);
@@ -233,7 +231,7 @@ impl Peer {
             // never heard, is less than any time.
             let other_state = other.state.lock();
             let ran_together = last_heard > Some(other.known_since)
-                && other_state.last_heard(self.shared.started) > Some(self.known_since);
+                && other_state.last_heard() > Some(self.known_since);
             ran_together || (was_never_reached && !other_state.detector().is_lost())
         })
     }

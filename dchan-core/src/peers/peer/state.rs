@@ -134,12 +134,9 @@ impl PeerState {
         })
     }
 
-    /// When the last heartbeat or handshake of the peer arrived. `None` if it was never connected. The times of
-    /// heartbeats count from `started`.
-    pub(super) fn last_heard(&self, started: Instant) -> Option<Instant> {
-        let micros = self.heartbeats.last_arrival();
-        let last_heartbeat = micros.map(|micros| started + Duration::from_micros(micros));
-        last_heartbeat.max(self.link.connected_at())
+    /// When the last heartbeat or handshake of the peer arrived. `None` if it was never connected.
+    pub(super) fn last_heard(&self) -> Option<Instant> {
+        self.heartbeats.last_arrival().max(self.link.connected_at())
     }
 
     /// Whether `connection` still exists, and the peer is silent in it.

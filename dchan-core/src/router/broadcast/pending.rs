@@ -9,30 +9,48 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use serde::Serialize;
 
-use super::{marked, shared::SharedCopy};
+use super::{Kept, LaneCopy, marked, shared::SharedCopy};
 use crate::{
     Headers,
-    lane::{Content, CopyMark, EncodeFault, Message, Meta},
+    lane::{Content, CopyMark, Encodable, EncodeFault, Message, Meta},
+    pattern::SUBJECT_HEADER,
     peers::OutLane,
     router::{
         LocalItem, Route,
+        encode::take_has_private_sender,
         selection::{LaneWriter, Outgoing},
         values::erase,
     },
-    wire::Flags,
+    wire::{FilterNote, Flags},
 };
 
 /// A broadcast that is not in the lanes yet.
 pub(in crate::router) struct PendingBroadcast<'a, T> {
     message: &'a mut Outgoing<Option<T>>,
-    /// The encoded size.
-    bytes: u32,
+    measured: Measured,
     clones: Vec<T>,
 }
 
+/// What one pass over a value has shown.
+#[derive(Clone, Copy)]
+pub(in crate::router) struct Measured {
+    /// The encoded size.
+    bytes: u32,
+    has_private_sender: bool,
+}
+
+impl Measured {
+    /// [Measures](Outgoing::measure) a new message.
+    pub(in crate::router) fn of(message: &mut Outgoing, max: u64) -> Option<Self> {
+        let _of_earlier_values = take_has_private_sender();
+        let bytes = message.measure(max)?;
+        Some(Self { bytes, has_private_sender: take_has_private_sender() })
+    }
+}
+
 impl<'a, T: Serialize + Clone + Send + 'static> PendingBroadcast<'a, T> {
-    pub(in crate::router) fn new(message: &'a mut Outgoing<Option<T>>, bytes: u32) -> Self {
-        Self { message, bytes, clones: Vec::new() }
+    pub(in crate::router) fn new(message: &'a mut Outgoing<Option<T>>, measured: Measured) -> Self {
+        Self { message, measured, clones: Vec::new() }
     }
 
     /// Clones the value until there is one for each of so many `receivers`. The caller must hold no lock. `None` if the
@@ -53,40 +71,47 @@ impl<'a, T: Serialize + Clone + Send + 'static> PendingBroadcast<'a, T> {
         self.message.fault.is_some()
     }
 
-    /// Puts a copy into each of these lanes, and returns the number of copies. If a receiver accepts only smaller
-    /// messages, no lane gets a copy, and the message has a [fault](Outgoing::fault). There must be a clone for each
-    /// receiver in this process.
+    /// The subject of the message, if it has one.
+    pub(super) fn subject(&self) -> &str {
+        subject_of(self.message)
+    }
+
+    pub(in crate::router) fn has_private_sender(&self) -> bool {
+        self.measured.has_private_sender
+    }
+
+    /// Puts these copies into their lanes. If a receiver accepts only smaller messages, no lane gets a copy, and the
+    /// message has a [fault](Outgoing::fault). There must be a clone for each receiver in this process.
     ///
-    /// `share` gets the message and its size, and returns one encoding for all lanes to other processes, where that
-    /// pays.
+    /// `share` gets the copies, the message and its size, and returns one encoding for all lanes to other processes,
+    /// where that pays.
     pub(super) fn put_all(
         &mut self,
-        lanes: &[Route],
-        mark: CopyMark,
+        copies: &mut [LaneCopy],
         writer: &LaneWriter,
-        share: impl FnOnce(&Outgoing, u32) -> Option<SharedCopy>,
-    ) -> usize {
-        let Self { message, bytes, clones } = self;
+        share: impl FnOnce(&[LaneCopy], &Outgoing, u32) -> Option<SharedCopy>,
+    ) {
+        let Self { message, measured, clones } = self;
         let message = &mut **message;
-        let bytes = *bytes;
+        let bytes = measured.bytes;
 
         let len = u64::from(bytes);
-        if let Some(max) = lanes.iter().filter_map(Route::max_message).min()
+        if let Some(max) = copies.iter().filter_map(|copy| copy.route.max_message()).min()
             && len > max
         {
-            message.fail(EncodeFault::TooLarge { len, max });
-            return 0;
+            return message.fail(EncodeFault::TooLarge { len, max });
         }
 
-        let shared = share(message, bytes);
-        let mut copies = 0;
-        for route in lanes {
-            let lane_mark = route.mark(mark);
-            let is_put = match route {
-                Route::Remote(lane) => copy_to(lane, writer, message, shared.as_ref(), lane_mark),
+        let shared = share(copies, message, bytes);
+        for copy in copies {
+            let lane_mark = copy.route.mark(copy.mark);
+            copy.is_put = match &copy.route {
+                Route::Remote(lane) => {
+                    put_remote(lane, writer, message, shared.as_ref(), lane_mark, copy.note)
+                }
                 Route::Local(lane) => {
                     let mut clone = clones.pop();
-                    let meta = marked(message, lane_mark).map(Box::new);
+                    let meta = marked(message, lane_mark, None).map(Box::new);
                     let item = LocalItem { value: (), bytes, flags: Flags::COPY, meta };
                     let is_put = clone.is_some() && lane.put_copy(&mut clone, item).is_ok();
                     // A clone that the lane has refused must not be dropped under the lock.
@@ -95,14 +120,17 @@ impl<'a, T: Serialize + Clone + Send + 'static> PendingBroadcast<'a, T> {
                 }
             };
 
-            if is_put {
-                route.on_copied(mark);
-                copies += 1;
+            if copy.is_put {
+                copy.route.on_copied(copy.mark);
             } else if message.fault.is_some() {
                 break;
             }
         }
-        copies
+    }
+
+    /// Moves the message that was just published out, to be kept for replays. `None` if it has been moved out before.
+    pub(in crate::router) fn take_kept(&mut self) -> Option<Kept> {
+        take_kept(self.message, self.measured.bytes)
     }
 
     /// Moves the value of a broadcast that was just sent out, to be retained. `None` if it has been moved out before.
@@ -110,44 +138,63 @@ impl<'a, T: Serialize + Clone + Send + 'static> PendingBroadcast<'a, T> {
         let value = Mutex::new(self.message.value.take()?);
         let headers = self.message.meta.take().map(|meta| meta.headers).unwrap_or_default();
         let mark = CopyMark { is_late: true, ..mark };
-        Some(Arc::new(RetainedValue { value, bytes: self.bytes, headers, mark }))
+        Some(Arc::new(RetainedValue { value, bytes: self.measured.bytes, headers, mark }))
     }
 }
 
-/// Puts a copy into a lane to another process: the `shared` encoding if the lane can use it, or else an encoding of
-/// its own. Returns `false` if the lane is closed, or if the message cannot be encoded, which also sets its
-/// `fault`.
-fn copy_to(
+fn subject_of(message: &Outgoing) -> &str {
+    let subject = message.meta.as_ref().and_then(|meta| meta.headers.get(SUBJECT_HEADER));
+    subject.unwrap_or_default()
+}
+
+fn take_kept(message: &mut Outgoing, bytes: u32) -> Option<Kept> {
+    let value = message.value.take_erased(bytes)?;
+    let headers = message.meta.take()?.headers;
+    Some(Kept { value, headers })
+}
+
+/// Puts a copy into a lane to another process. Returns `false` if the lane is closed, or if the message cannot be
+/// encoded, which also sets its `fault`.
+fn put_remote(
     lane: &Arc<OutLane>,
     writer: &LaneWriter,
     message: &mut Outgoing,
     shared: Option<&SharedCopy>,
     mark: Option<CopyMark>,
+    note: Option<FilterNote>,
 ) -> bool {
     let Some(value) = message.value.get() else {
         return false;
     };
 
-    let copied = lane.update(|out| {
+    let shared = shared.filter(|shared| shared.serves(mark, note));
+    copy_to(lane, writer, value, shared, || marked(message, mark, note)).unwrap_or_else(|fault| {
+        message.fail(fault);
+        false
+    })
+}
+
+/// Gives a lane the `shared` encoding if it can use that, or else an encoding of its own with `meta`. Returns `false`
+/// if the lane is closed.
+pub(super) fn copy_to(
+    lane: &Arc<OutLane>,
+    writer: &LaneWriter,
+    value: &dyn Encodable,
+    shared: Option<&SharedCopy>,
+    meta: impl FnOnce() -> Option<Meta>,
+) -> Result<bool, EncodeFault> {
+    lane.update(|out| {
         if !out.lane.is_open() {
             return Ok(false);
         }
 
         let is_shared = shared.is_some_and(|shared| shared.try_put(out, value));
         if !is_shared {
-            writer.accept(out, value, Flags::COPY, marked(message, mark).as_mut())?;
+            writer.accept(out, value, Flags::COPY, meta().as_mut())?;
         }
         out.on_copied();
         Ok(true)
-    });
-
-    match copied {
-        Ok(is_put) => is_put,
-        Err(fault) => {
-            message.fail(fault);
-            false
-        }
-    }
+    })
 }
 
 /// A retained broadcast, which new receivers also get.

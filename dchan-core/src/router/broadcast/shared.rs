@@ -15,13 +15,12 @@ use crate::{
     lane::{CopyMark, Encodable, Outbound, SharedEncoder, SharedMessage},
     peers::{OutLaneState, Source},
     router::{
-        Route,
         admission::on_filled_frame,
         encode::{encode_for_all, log_len_for},
         lanes::Lanes,
         selection::{Outgoing, is_named, try_begin_type},
     },
-    wire::CHUNK,
+    wire::{CHUNK, FilterNote},
 };
 
 /// Below this size in bytes, and for up to [`MAX_CHEAP_NODES`], an encoding for each node is cheaper than the locks of
@@ -54,6 +53,8 @@ pub(super) struct SharedCopy {
     message: SharedMessage,
     /// `None` if the message brings its schema.
     shape: Option<u64>,
+    /// The bytes include the mark of the broadcast.
+    is_marked: bool,
     source: Arc<Source>,
 }
 
@@ -88,16 +89,15 @@ impl Sharing {
         }
     }
 
-    /// Encodes a message for the `count` lanes in `remote`. `None` if that does not pay, or if each lane must encode
+    /// Encodes a message for `count` lanes, with `mark` in it. `None` if that does not pay, or if each lane must encode
     /// the message itself: it has a private sender, or fails to encode, which that lane then reports. A private sender
     /// is the `Sender` of a private channel inside the value.
-    pub(super) fn encode<'a>(
+    pub(super) fn encode(
         &mut self,
-        mut remote: impl Iterator<Item = &'a Route>,
         count: usize,
         message: &Outgoing,
         bytes: u32,
-        mark: CopyMark,
+        mark: Option<CopyMark>,
         max_message: u64,
     ) -> Option<SharedCopy> {
         let value = message.value.get()?;
@@ -107,8 +107,7 @@ impl Sharing {
             return None;
         }
 
-        // All lanes get the same bytes. If any lane needs a mark, all get it, which does no harm in the others.
-        let meta = marked(message, remote.find_map(|route| route.mark(mark)));
+        let meta = marked(message, mark, None);
         let is_described = is_named(value.sent_type());
         let mut shape = None;
         let encoded = self.encoder.encode(meta.as_ref(), (bytes.into(), max_message), |writer| {
@@ -131,12 +130,18 @@ impl Sharing {
         Some(SharedCopy {
             message: source.append(encoded, count),
             shape: if is_described { None } else { Some(shape) },
+            is_marked: mark.is_some(),
             source,
         })
     }
 }
 
 impl SharedCopy {
+    /// Whether these bytes say all that a lane's copy must say.
+    pub(super) fn serves(&self, mark: Option<CopyMark>, note: Option<FilterNote>) -> bool {
+        note.is_none() && (self.is_marked || mark.is_none())
+    }
+
     /// Adds the broadcast to a lane. Returns `false` if the lane needs an encoding of its own, because it has no
     /// number left for the type.
     pub(super) fn try_put(&self, out: &mut OutLaneState, value: &dyn Encodable) -> bool {

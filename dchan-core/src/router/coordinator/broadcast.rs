@@ -20,7 +20,7 @@ use crate::{
     peers::{AwaitedView, Source},
     router::{
         Outgoing, Route, Unassigned,
-        broadcast::{Origin, PendingBroadcast, only_awaits_copies},
+        broadcast::{Measured, Origin, PendingBroadcast, only_awaits_copies},
         taps::TapCopy,
     },
     timers::in_runtime,
@@ -38,7 +38,7 @@ impl Router {
         keeps_last: bool,
     ) -> Result<usize, Unassigned> {
         message.check_not_encoding()?;
-        let bytes = message.measure(self.max_message()).ok_or(Unassigned::Faulty)?;
+        let measured = Measured::of(message, self.max_message()).ok_or(Unassigned::Faulty)?;
 
         // The broadcast waits only for the receivers that are known as it begins. While receivers keep arriving, there
         // is always one that has not responded yet.
@@ -56,7 +56,7 @@ impl Router {
         }
 
         let mut copies = None;
-        let mut broadcast = PendingBroadcast::new(message, bytes);
+        let mut broadcast = PendingBroadcast::new(message, measured);
         // As a waiting sender, the broadcast makes other senders leave credit for it, and lanes ask for more.
         let _waiting = WaitingSender::begin(self);
         self.changes
@@ -129,8 +129,15 @@ impl Router {
         let copies = broadcasts.put_all(origin, lanes, broadcast, mark, first_new_lane);
 
         let mut replaced = None;
+        let mut unkept = Vec::new();
         if copies.is_some() && !broadcast.has_fault() {
             broadcasts.on_sent(mark);
+            if let Some(subjects) = broadcasts.subjects()
+                && subjects.keeps_messages()
+                && let Some(kept) = broadcast.take_kept()
+            {
+                self.keep(subjects, kept, broadcast.has_private_sender(), &mut unkept);
+            }
             if keeps_last && let Some(retained) = broadcast.take_retained(mark) {
                 self.has_retained.store(true, Ordering::Release);
                 replaced = broadcasts.retain(retained);
@@ -140,6 +147,7 @@ impl Router {
         // The user's `Drop` must not run with the state locked either.
         drop(state);
         drop(replaced);
+        drop(unkept);
         self.routes.run_deferred_effects();
         copies
     }

@@ -35,6 +35,7 @@ use crate::{
         Route,
         backlog::{Delayed, FailedAttempt, MAX_LETTER_BYTES, MAX_LETTERS},
         breaker::count_failures,
+        broadcast::Kept,
         dead_letter::Letter,
         fate::{Circumstances, Fate, Reason},
         flush::{Flush, follow},
@@ -70,6 +71,8 @@ struct Effects {
     given_up: Vec<(Message, Reason)>,
     /// Messages whose bytes are in a lane now. The `Drop` of a user's value may send other messages.
     spent: Vec<Message>,
+    /// Published messages that no lane needs for a replay any more.
+    unkept: Vec<Kept>,
     /// A receiver that the circuit breaker has just paused, and the length of the pause.
     paused: Option<(ReceiverId, Duration)>,
     have_lanes_changed: bool,
@@ -338,6 +341,7 @@ impl Dispatch<'_> {
     /// unsent, and ends when the others are settled.
     pub(super) fn stop_lane(&mut self, receiver: ReceiverId) {
         if let Some(route) = self.state.lanes.0.begin_draining(receiver) {
+            self.end_subject_lane(&route);
             self.effects.stopped.push(route);
             self.on_lanes_changed();
         }
@@ -356,9 +360,16 @@ impl Dispatch<'_> {
 
         let removed = self.state.lanes.0.remove(route);
         if removed == Some(RemovedLane::Active) {
+            self.end_subject_lane(route);
             self.on_lanes_changed();
         }
         removed
+    }
+
+    fn end_subject_lane(&mut self, route: &Route) {
+        if let Some(subjects) = self.state.broadcasts.subjects() {
+            subjects.end_lane(route, &mut self.effects.unkept);
+        }
     }
 
     /// Records that the lanes or their order have changed, or that a receiver has turned out to be unreachable. The end
@@ -589,6 +600,7 @@ impl Effects {
         }
         settle(router, self.given_up);
         drop(self.spent);
+        drop(self.unkept);
         if self.have_lanes_changed {
             router.deliver_retained();
         }

@@ -16,10 +16,13 @@ use std::{
 use super::Router;
 use crate::{
     ReceiverId,
+    id::ConnectionNumber,
     inbox::Body,
     lane::{Message, Outcome, ReceiptCell, Returned},
     peers::{LaneOwner, OutLane, OutLaneState, TakeBack},
     router::{LocalLane, Route, fate::Reason, lanes::RemovedLane},
+    summary::TooManyEntries,
+    wire::UpdatePart,
 };
 
 impl Router {
@@ -194,6 +197,15 @@ impl LaneOwner for Router {
 
     fn follows_load(&self) -> bool {
         self.balancer.follows_load()
+    }
+
+    fn on_summary(
+        &self,
+        lane: &Arc<OutLane>,
+        connection: ConnectionNumber,
+        part: UpdatePart,
+    ) -> Result<(), TooManyEntries> {
+        self.on_update_part(lane, connection, part)
     }
 
     /// Settles jobs that a worker has finished after its lane was given up, and returns for each whether that is its

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use crate::{Version, wire::Heartbeat};
+use tokio::time::Instant;
+
+use crate::{Version, summary::earliest_at_peer, wire::Heartbeat};
 
 /// The contents of the last heartbeat in each direction. Each connection begins with the default.
 ///
@@ -29,13 +31,16 @@ struct Received {
     sent: u64,
     /// This node's clock when the heartbeat arrived.
     arrived: u64,
+    /// The same moment on tokio's clock, which stands still during a suspend.
+    arrived_at: Instant,
 }
 
 impl Heartbeats {
     /// Records a heartbeat from the peer that has arrived at `now`.
     pub(super) fn on_received(&mut self, heartbeat: &Heartbeat, now: u64) {
         self.version = heartbeat.version;
-        self.last_received = Some(Received { sent: heartbeat.sent, arrived: now });
+        self.last_received =
+            Some(Received { sent: heartbeat.sent, arrived: now, arrived_at: Instant::now() });
         self.received_idle = heartbeat.is_idle;
         self.awaits_reply = false;
         if let Some(round_trip) = heartbeat.round_trip(now) {
@@ -51,13 +56,19 @@ impl Heartbeats {
 
     /// The [`Heartbeat::echo`] for a heartbeat that is sent at `now`. The peer measures the round trip by it.
     pub(in crate::peers) fn echo(&self, now: u64) -> Option<(u64, u64)> {
-        let Received { sent, arrived } = self.last_received?;
+        let Received { sent, arrived, .. } = self.last_received?;
         Some((sent, now - arrived))
     }
 
     /// When the last heartbeat from the peer arrived.
-    pub(in crate::peers) fn last_arrival(&self) -> Option<u64> {
-        self.last_received.map(|received| received.arrived)
+    pub(in crate::peers) fn last_arrival(&self) -> Option<Instant> {
+        self.last_received.map(|received| received.arrived_at)
+    }
+
+    /// The earliest time that the peer's clock can have shown at `time` on this node's. Without a heartbeat, that is 0.
+    pub(in crate::peers) fn earliest_at_peer(&self, time: u64) -> u64 {
+        self.last_received
+            .map_or(0, |last| earliest_at_peer(time, last.sent, last.arrived))
     }
 
     /// The version of the peer's membership view.
