@@ -15,6 +15,8 @@
 mod audience;
 mod entries;
 mod entry;
+#[cfg(test)]
+mod model;
 mod recent;
 mod sent_copies;
 mod summaries;
