@@ -1,8 +1,8 @@
 //! Subjects in a cluster with Raft, and what a million subscriptions cost.
 
-use std::time::Duration;
+use std::{ops::Range, time::Duration};
 
-use dchan::{Node, NotReady, Subjects};
+use dchan::{Node, NotReady, Subjects, subjects::Subscription};
 use dchan_test_support::{Wait, soon};
 
 async fn join(founder: &Node) -> Node {
@@ -43,6 +43,99 @@ async fn subscriptions_miss_nothing_right_after_the_opening_or_without_a_quorum(
         .until("the quorum is lost", has_no_quorum)
         .await;
     race(&events, &publishers, 10_000).await;
+}
+
+async fn publish(publisher: &Subjects<u64>, subject: &str, numbers: Range<u64>) {
+    for number in numbers {
+        publisher.publish(subject, number).await.unwrap();
+    }
+}
+
+async fn expect(subscription: &mut Subscription<u64>, numbers: Range<u64>) {
+    for number in numbers {
+        let received = soon("the message", subscription.recv()).await;
+        assert_eq!(received.map(|message| *message), Ok(number), "{subscription:?}");
+    }
+}
+
+/// Opens a publisher, and waits until it sends nothing for a subject that nobody wants.
+async fn filtering_publisher(node: &Node, name: &str) -> Subjects<u64> {
+    let publisher = node.subjects(name).publish_only().await.unwrap();
+    soon("the summary", async {
+        loop {
+            let before = node.ledger(name).accepted;
+            publisher.publish("unwanted", 0).await.unwrap();
+            publisher.flush().await.unwrap();
+            if node.ledger(name).accepted == before {
+                return;
+            }
+        }
+    })
+    .await;
+    publisher
+}
+
+/// Subscribes in one of several ways. Returns the subscription, and a subject that it matches.
+fn subscribe(events: &Subjects<u64>, round: u64) -> (Subscription<u64>, String) {
+    let (pattern, subject) = match round % 8 {
+        0 => (format!("room.{round}"), format!("room.{round}")),
+        1 => (format!("room.{round}.*"), format!("room.{round}.text")),
+        2 => (format!("old.{round}"), format!("old.{round}")),
+        3 => ("old.*".to_owned(), format!("old.{round}")),
+        4 => ("old.>".to_owned(), format!("old.{round}")),
+        5 | 6 => ("again".to_owned(), "again".to_owned()),
+        _ => {
+            let inbox = events.inbox().unwrap();
+            let subject = inbox.subject().to_owned();
+            return (inbox, subject);
+        }
+    };
+    (events.subscribe(&pattern).unwrap(), subject)
+}
+
+/// `DCHAN_ROUNDS` sets how often.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn what_is_published_right_after_a_subscription_arrives_once_and_in_order() {
+    let rounds = std::env::var("DCHAN_ROUNDS").map_or(1000, |rounds| rounds.parse().unwrap());
+    let founder = Node::builder("127.0.0.1:0").start().await.unwrap();
+    let events = founder.subjects("events").await.unwrap();
+    let mut older = events.subscribe("old.*").unwrap();
+    let node = join(&founder).await;
+    let publisher = filtering_publisher(&node, "events").await;
+
+    for round in 0..rounds {
+        let (mut subscription, subject) = subscribe(&events, round);
+
+        // The last message is published when the publisher knows of the subscription.
+        let first = 3 * round;
+        publish(&publisher, &subject, first..first + 2).await;
+        expect(&mut subscription, first..first + 1).await;
+        publish(&publisher, &subject, first + 2..first + 3).await;
+        expect(&mut subscription, first + 1..first + 3).await;
+        if subject.starts_with("old.") {
+            expect(&mut older, first..first + 3).await;
+        }
+        // The filter would end if it saved nothing.
+        publish(&publisher, "unwanted", 0..1).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_publisher_can_flush_and_exit_right_after_a_subscription() {
+    let founder = Node::builder("127.0.0.1:0").start().await.unwrap();
+    for round in 0..8 {
+        // An aborted publisher causes a gap, so each one has a name of its own.
+        let name = format!("events.{round}");
+        let events = founder.subjects(&name).await.unwrap();
+        let node = join(&founder).await;
+        let publisher = filtering_publisher(&node, &name).await;
+
+        let (mut subscription, subject) = subscribe(&events, round);
+        publish(&publisher, &subject, 0..10).await;
+        publisher.flush().await.unwrap();
+        node.abort();
+        expect(&mut subscription, 0..10).await;
+    }
 }
 
 #[cfg(target_os = "linux")]

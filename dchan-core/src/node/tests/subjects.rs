@@ -1,5 +1,6 @@
 //! Subscriptions get the messages that match them, and nothing else disturbs them.
 
+mod filter;
 mod gaps;
 mod idle_links;
 
