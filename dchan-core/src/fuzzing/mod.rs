@@ -13,6 +13,7 @@ mod lanes;
 mod pair;
 mod schemas;
 mod streams;
+mod summaries;
 mod wire;
 
 pub use self::{
@@ -24,6 +25,7 @@ pub use self::{
     pair::{Pair, encode},
     schemas::schemas,
     streams::{stream_seeds, streams},
+    summaries::summaries,
     wire::wire,
 };
 

@@ -37,6 +37,7 @@ targets! {
     chunk_assembly: dchan_core::internal::fuzzing::chunk_assembly,
     streams: dchan_core::internal::fuzzing::streams,
     stream_items: dchan_core::internal::fuzzing::stream_items,
+    summaries: dchan_core::internal::fuzzing::summaries,
     raft_payloads: dchan_raft::internal::fuzzing::raft_payloads,
     view_changes: dchan_raft::internal::fuzzing::view_changes,
     group_messages: dchan_raft::internal::fuzzing::group_messages,
