@@ -312,13 +312,13 @@ impl Endpoint for Arc<Peer> {
         lanes: &[LaneId],
         controls: &mut VecDeque<Control>,
     ) {
-        controls.extend(self.incoming.take_all_updates(connection, lanes));
-        for control in controls.iter_mut() {
-            if let Control::Summary(_, part) = control
+        for mut control in self.incoming.take_all_updates(connection, lanes) {
+            if let Control::Summary(_, part) = &mut control
                 && let Some(Update { began: Some(began), .. }) = &mut part.update
             {
                 began.time = self.earliest_at_peer(connection, began.time);
             }
+            controls.push_back(control);
         }
 
         // Other senders wait for the credit that a lane is asked to return.

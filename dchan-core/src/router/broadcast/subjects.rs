@@ -42,8 +42,9 @@ pub(in crate::router) struct SubjectLanes {
     selected: Vec<Place>,
     /// No summary has kept that message from a lane.
     is_wanted_everywhere: bool,
-    /// How many numbers the lanes have used for replays. With the broadcasts, that bounds the next number of any lane.
-    replayed: u64,
+    /// How many numbers the lanes have used for replays, and for messages that have failed in another lane. With the
+    /// broadcasts, that bounds the next number of any lane.
+    other_copies: u64,
     memory: MemoryReservation,
     /// The bytes that were kept since the yield budget was charged.
     uncharged: u64,
@@ -84,7 +85,7 @@ impl SubjectLanes {
             places: BTreeMap::new(),
             selected: Vec::new(),
             is_wanted_everywhere: false,
-            replayed: 0,
+            other_copies: 0,
             memory: MemoryReservation::new(budget),
             uncharged: 0,
             is_expiring: false,
@@ -100,7 +101,7 @@ impl SubjectLanes {
             Route::Local(lane) => lane.summaries(),
             Route::Remote(_) => None,
         };
-        let number = next.number + self.replayed;
+        let number = next.number + self.other_copies;
 
         let place = self.audience.add(SubjectLane { route: route.clone(), next: number, local });
         self.places.insert(route.receiver(), place);
@@ -190,7 +191,10 @@ impl SubjectLanes {
 
             match (is_put, is_published) {
                 (true, true) => self.audience.on_sent(place),
-                (true, false) => self.audience.on_other_copy(place),
+                (true, false) => {
+                    self.audience.on_other_copy(place);
+                    self.other_copies += 1;
+                }
                 (false, _) => {}
             }
         }
@@ -316,7 +320,7 @@ impl SubjectLanes {
         }
 
         self.audience.lane_mut(place).next += 1;
-        self.replayed += 1;
+        self.other_copies += 1;
     }
 
     // ---- flushes ----
