@@ -122,8 +122,11 @@ impl Table {
             return summaries.share(other);
         }
 
-        self.summaries.changed.notify_one();
-        summaries.add(entry_of(pattern), || self.summaries.now())
+        let ticket = summaries.add(entry_of(pattern), || self.summaries.now());
+        if summaries.due().next().is_some() {
+            self.summaries.changed.notify_one();
+        }
+        ticket
     }
 
     pub(super) fn remove(&self, subscriber: &Subscriber) {

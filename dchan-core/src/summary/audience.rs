@@ -19,7 +19,9 @@ use crate::{
 
 /// After so many messages and updates in a row without a copy saved, the publisher asks for the end of all summaries
 /// (rule `summary-end`).
-const MAX_FUTILE_EVENTS: u32 = 1024;
+const MAX_FUTILE_EVENTS: usize = 1024;
+/// So many added entries cost about as much as one more update.
+const ADDITIONS_PER_EVENT: usize = 64;
 
 /// The lanes of one publisher to receivers of subjects, their summaries, and the messages that it keeps for them.
 ///
@@ -35,7 +37,7 @@ pub(crate) struct Audience<L, M> {
     /// The last round in which the receivers were asked for an update.
     round: u64,
     /// How many messages and updates have passed since a summary last saved a copy.
-    futile_events: u32,
+    futile_events: usize,
 }
 
 /// Identifies a member until it is removed.
@@ -178,7 +180,7 @@ impl<L, M: Published> Audience<L, M> {
         if found.len() < self.unfiltered.len() + self.filtered.len() {
             self.futile_events = 0;
         } else {
-            self.count_futile_event();
+            self.count_futile_events(1);
         }
     }
 
@@ -262,7 +264,14 @@ impl<L, M: Published> Audience<L, M> {
 
         let replays = self.replays(place, &update, &parts.added);
         self.apply(place, &update, &parts)?;
-        self.count_futile_event();
+
+        // A whole summary was paid for with unwanted bytes, or is small.
+        let additions = if update.kind == UpdateKind::Changes {
+            parts.added.len()
+        } else {
+            0
+        };
+        self.count_futile_events(1 + additions / ADDITIONS_PER_EVENT);
         Ok(replays)
     }
 
@@ -381,8 +390,10 @@ impl<L, M: Published> Audience<L, M> {
         })
     }
 
-    fn count_futile_event(&mut self) {
-        self.futile_events += u32::from(!self.filtered.is_empty());
+    fn count_futile_events(&mut self, count: usize) {
+        if !self.filtered.is_empty() {
+            self.futile_events += count;
+        }
     }
 
     /// Asks for the end of all summaries if they have saved nothing for long. Returns whether it has, so that the caller

@@ -1,8 +1,6 @@
 //! The entries of all summaries that a publisher has, in one table, so that a publish costs the same with any number of
 //! receivers.
 
-use std::collections::BTreeMap;
-
 use crate::wire::Entry;
 
 /// The low bits of an item, which have the index of a summary. As many high bits of its entry select its bucket, so an
@@ -13,18 +11,23 @@ const INDEX_MASK: u32 = (1 << INDEX_BITS) - 1;
 /// How many summaries the table can tell apart.
 pub(super) const MAX_SUMMARIES: usize = 1 << INDEX_BITS;
 
+const BUCKETS: usize = 1 << INDEX_BITS;
+const BUCKETS_PER_PAGE: usize = 64;
+
 /// A multiset of pairs of an entry and the index of its summary.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Entries {
-    /// No bucket is empty, and each is sorted.
-    buckets: BTreeMap<u16, Vec<u32>>,
+    /// The sorted buckets, in pages. A page has none before its first entry, because most tables are nearly empty.
+    pages: Vec<Vec<Bucket>>,
 }
+
+type Bucket = Vec<u32>;
 
 impl Entries {
     /// Adds sorted entries to a summary.
     pub(super) fn add(&mut self, summary: usize, entries: &[Entry]) {
         for group in by_bucket(entries) {
-            let bucket = self.buckets.entry(bucket_of(group[0])).or_default();
+            let bucket = self.bucket_mut(group[0]);
             if bucket.capacity() - bucket.len() < group.len() {
                 // A vector would double its size, which is too much for millions of entries.
                 bucket.reserve_exact(group.len() + bucket.len() / 8);
@@ -40,11 +43,7 @@ impl Entries {
     pub(super) fn remove(&mut self, summary: usize, entries: &[Entry]) -> usize {
         let mut removed = 0;
         for group in by_bucket(entries) {
-            let key = bucket_of(group[0]);
-            let Some(bucket) = self.buckets.get_mut(&key) else {
-                continue;
-            };
-
+            let bucket = self.bucket_mut(group[0]);
             let before = bucket.len();
             let mut items = group.iter().map(|entry| item_of(*entry, summary)).peekable();
             bucket.retain(|item| {
@@ -52,25 +51,24 @@ impl Entries {
                 items.next_if_eq(item).is_none()
             });
             removed += before - bucket.len();
-
-            if !shrink(bucket) {
-                self.buckets.remove(&key);
-            }
+            shrink(bucket);
         }
         removed
     }
 
     /// Removes all entries of a summary.
     pub(super) fn clear(&mut self, summary: usize) {
-        self.buckets.retain(|_, bucket| {
+        for bucket in self.pages.iter_mut().flatten() {
             bucket.retain(|item| (item & INDEX_MASK) as usize != summary);
-            shrink(bucket)
-        });
+            shrink(bucket);
+        }
     }
 
     /// Appends the summaries that have an entry to `found`.
     pub(super) fn find(&self, entry: Entry, found: &mut Vec<usize>) {
-        let Some(bucket) = self.buckets.get(&bucket_of(entry)) else {
+        let index = bucket_of(entry);
+        let page = self.pages.get(index / BUCKETS_PER_PAGE);
+        let Some(bucket) = page.and_then(|page| page.get(index % BUCKETS_PER_PAGE)) else {
             return;
         };
 
@@ -84,26 +82,34 @@ impl Entries {
             rest = &rest[rest.partition_point(|same| *same == item)..];
         }
     }
+
+    fn bucket_mut(&mut self, entry: Entry) -> &mut Bucket {
+        let index = bucket_of(entry);
+        self.pages.resize_with(BUCKETS / BUCKETS_PER_PAGE, Vec::new);
+
+        let page = &mut self.pages[index / BUCKETS_PER_PAGE];
+        page.resize_with(BUCKETS_PER_PAGE, Bucket::new);
+        &mut page[index % BUCKETS_PER_PAGE]
+    }
 }
 
 fn by_bucket(sorted: &[Entry]) -> impl Iterator<Item = &[Entry]> {
     sorted.chunk_by(|one, next| bucket_of(*one) == bucket_of(*next))
 }
 
-fn bucket_of(entry: Entry) -> u16 {
-    (entry.0 >> (u32::BITS - INDEX_BITS)) as u16
+fn bucket_of(entry: Entry) -> usize {
+    (entry.0 >> (u32::BITS - INDEX_BITS)) as usize
 }
 
 fn item_of(entry: Entry, summary: usize) -> u32 {
     entry.0 << INDEX_BITS | summary as u32
 }
 
-/// Returns the memory that a bucket no longer needs, and says whether it has items left.
-fn shrink(bucket: &mut Vec<u32>) -> bool {
+/// Returns the memory that a bucket no longer needs.
+fn shrink(bucket: &mut Bucket) {
     if bucket.len() < bucket.capacity() * 2 / 3 {
         bucket.shrink_to(bucket.len() + bucket.len() / 8);
     }
-    !bucket.is_empty()
 }
 
 #[cfg(test)]
@@ -168,9 +174,8 @@ mod tests {
             table.add(0, &entries);
         }
 
-        // The nodes of the map are at least half full.
-        let in_map = 2 * table.buckets.len() * size_of::<(u16, Vec<u32>)>();
-        let in_buckets: usize = table.buckets.values().map(|bucket| 4 * bucket.capacity()).sum();
-        assert!(in_map + in_buckets <= 5_000_000, "{in_map} + {in_buckets}");
+        let size = |bucket: &Bucket| size_of::<Bucket>() + 4 * bucket.capacity();
+        let bytes: usize = table.pages.iter().flatten().map(size).sum();
+        assert!(bytes <= 5_000_000, "{bytes}");
     }
 }
