@@ -26,7 +26,7 @@ pub(crate) use error::ProtocolError;
 pub(crate) use handshake::{HandshakeError, exchange_hello, expect_hello, refuse, welcome};
 pub(crate) use inline_task::InlineTask;
 pub(crate) use liveness::PeerHealth;
-pub(crate) use outbox::{Backpressure, Outbox, Polled, ReadyLane};
+pub(crate) use outbox::{Backpressure, DueWrite, Outbox, Polled, ReadyLane};
 pub(crate) use rank::{Rank, Ranks};
 pub(crate) use session::{DisconnectReason, Endpoint, Session};
 pub(crate) use side::Side;

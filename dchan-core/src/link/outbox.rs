@@ -93,6 +93,17 @@ pub(crate) struct ConnectionLoad {
     pub(crate) rate: u64,
 }
 
+/// The duty to [drive](Outbox::drive) a writer that was not woken. Dropping it does that, so it must be dropped without the
+/// lock of a lane or of a router.
+#[must_use]
+pub(crate) struct DueWrite(Arc<Outbox>);
+
+impl Drop for DueWrite {
+    fn drop(&mut self) {
+        self.0.drive();
+    }
+}
+
 /// The send queue of one connection. Any task can add to it, and the writer task drains it.
 pub(crate) struct Outbox {
     /// The number of the connection among those to this peer.
@@ -252,6 +263,22 @@ impl Outbox {
             self.lane_deferred.notify_one();
         }
         false
+    }
+
+    /// Like [`ready`](Self::ready), for a lone message. If the connection's messages are far apart, the writer is not
+    /// woken, and the caller gets the duty to write.
+    pub(crate) fn ready_or_due(self: Arc<Self>, lane: Arc<dyn ReadyLane>) -> Option<DueWrite> {
+        let mut is_due = false;
+        self.update(|queues| {
+            queues.ready.push(lane);
+            self.backpressure.set_lanes(queues.lanes());
+
+            if queues.pace.is_sparse(self.began) {
+                queues.pace.expect_more();
+                is_due = queues.take_over_writer();
+            }
+        });
+        is_due.then(|| DueWrite(self))
     }
 
     /// Keeps the next lone message from being sent at once, because its task is about to add more.

@@ -43,7 +43,7 @@ use crate::{
     budget::{Allowance, Budget},
     id::ConnectionNumber,
     lane::{Outbound, ReceiptCell, Returned},
-    link::{Alert, Outbox},
+    link::{Alert, DueWrite, Outbox},
     summary::TooManyEntries,
     wire::{FilterState, ReceiverKind, UpdatePart},
 };
@@ -298,13 +298,36 @@ impl OutLane {
     pub(crate) fn update<R>(self: &Arc<Self>, update: impl FnOnce(&mut OutLaneState) -> R) -> R {
         let mut state = self.lock_for_change();
         let result = update(&mut state);
+        self.alert_if_waiting(&state);
+        self.queue(&mut state);
+        result
+    }
+
+    /// As [`update`](Self::update), for a sender that adds one message under the lock of its router. It may have to write
+    /// that message itself, once it has released the lock.
+    pub(crate) fn update_with_message<R>(
+        self: &Arc<Self>,
+        update: impl FnOnce(&mut OutLaneState) -> R,
+    ) -> (R, Option<DueWrite>) {
+        let mut state = self.lock_for_change();
+        let result = update(&mut state);
+        self.alert_if_waiting(&state);
+
+        if !state.is_to_be_queued() || !state.lane.has_few_unsettled() {
+            self.queue(&mut state);
+            return (result, None);
+        }
+        let unsent = state.lane.unsent_bytes();
+        let outbox = state.attachment.queue(unsent);
+        (result, outbox.and_then(|outbox| outbox.ready_or_due(self.clone())))
+    }
+
+    fn alert_if_waiting(&self, state: &OutLaneState) {
         if let Some(alert) = &self.alert
             && state.lane.awaits_receiver()
         {
             alert.raise();
         }
-        self.queue(&mut state);
-        result
     }
 
     /// Calls `accept`, which adds a message if the lane has credit, and must not change that credit in any other way.

@@ -13,8 +13,9 @@ use super::{Kept, LaneCopy, marked, shared::SharedCopy};
 use crate::{
     Headers,
     lane::{Content, CopyMark, Encodable, EncodeFault, Message, Meta},
+    link::DueWrite,
     pattern::SUBJECT_HEADER,
-    peers::OutLane,
+    peers::OutLaneState,
     router::{
         LocalItem, Route,
         encode::take_has_private_sender,
@@ -29,6 +30,8 @@ pub(in crate::router) struct PendingBroadcast<'a, T> {
     message: &'a mut Outgoing<Option<T>>,
     measured: Measured,
     clones: Vec<T>,
+    /// Set if this thread must write the only copy for another process.
+    due_write: Option<DueWrite>,
 }
 
 /// What one pass over a value has shown.
@@ -50,7 +53,7 @@ impl Measured {
 
 impl<'a, T: Serialize + Clone + Send + 'static> PendingBroadcast<'a, T> {
     pub(in crate::router) fn new(message: &'a mut Outgoing<Option<T>>, measured: Measured) -> Self {
-        Self { message, measured, clones: Vec::new() }
+        Self { message, measured, clones: Vec::new(), due_write: None }
     }
 
     /// Clones the value until there is one for each of so many `receivers`. The caller must hold no lock. `None` if the
@@ -91,7 +94,7 @@ impl<'a, T: Serialize + Clone + Send + 'static> PendingBroadcast<'a, T> {
         writer: &LaneWriter,
         share: impl FnOnce(&[LaneCopy], &Outgoing, u32) -> Option<SharedCopy>,
     ) {
-        let Self { message, measured, clones } = self;
+        let Self { message, measured, clones, due_write } = self;
         let message = &mut **message;
         let bytes = measured.bytes;
 
@@ -103,11 +106,23 @@ impl<'a, T: Serialize + Clone + Send + 'static> PendingBroadcast<'a, T> {
         }
 
         let shared = share(copies, message, bytes);
+        // Several copies are left to the tasks of their connections, which can write them in parallel.
+        let is_single =
+            copies.iter().filter(|copy| matches!(copy.route, Route::Remote(_))).count() == 1;
         for copy in copies {
             let lane_mark = copy.route.mark(copy.mark);
             copy.is_put = match &copy.route {
                 Route::Remote(lane) => {
-                    put_remote(lane, writer, message, shared.as_ref(), lane_mark, copy.note)
+                    let put = |out: &mut OutLaneState| {
+                        put_remote(out, writer, message, shared.as_ref(), lane_mark, copy.note)
+                    };
+                    if is_single {
+                        let is_put;
+                        (is_put, *due_write) = lane.update_with_message(put);
+                        is_put
+                    } else {
+                        lane.update(put)
+                    }
                 }
                 Route::Local(lane) => {
                     let mut clone = clones.pop();
@@ -126,6 +141,11 @@ impl<'a, T: Serialize + Clone + Send + 'static> PendingBroadcast<'a, T> {
                 break;
             }
         }
+    }
+
+    /// Writes the copy that [`put_all`](Self::put_all) has left to this thread, if any. The caller must hold no lock.
+    pub(in crate::router) fn write(&mut self) {
+        drop(self.due_write.take());
     }
 
     /// Moves the message that was just published out, to be kept for replays. `None` if it has been moved out before.
@@ -156,7 +176,7 @@ fn take_kept(message: &mut Outgoing, bytes: u32) -> Option<Kept> {
 /// Puts a copy into a lane to another process. Returns `false` if the lane is closed, or if the message cannot be
 /// encoded, which also sets its `fault`.
 fn put_remote(
-    lane: &Arc<OutLane>,
+    out: &mut OutLaneState,
     writer: &LaneWriter,
     message: &mut Outgoing,
     shared: Option<&SharedCopy>,
@@ -168,7 +188,7 @@ fn put_remote(
     };
 
     let shared = shared.filter(|shared| shared.serves(mark, note));
-    copy_to(lane, writer, value, shared, || marked(message, mark, note)).unwrap_or_else(|fault| {
+    copy_to(out, writer, value, shared, || marked(message, mark, note)).unwrap_or_else(|fault| {
         message.fail(fault);
         false
     })
@@ -177,24 +197,22 @@ fn put_remote(
 /// Gives a lane the `shared` encoding if it can use that, or else an encoding of its own with `meta`. Returns `false`
 /// if the lane is closed.
 pub(super) fn copy_to(
-    lane: &Arc<OutLane>,
+    out: &mut OutLaneState,
     writer: &LaneWriter,
     value: &dyn Encodable,
     shared: Option<&SharedCopy>,
     meta: impl FnOnce() -> Option<Meta>,
 ) -> Result<bool, EncodeFault> {
-    lane.update(|out| {
-        if !out.lane.is_open() {
-            return Ok(false);
-        }
+    if !out.lane.is_open() {
+        return Ok(false);
+    }
 
-        let is_shared = shared.is_some_and(|shared| shared.try_put(out, value));
-        if !is_shared {
-            writer.accept(out, value, Flags::COPY, meta().as_mut())?;
-        }
-        out.on_copied();
-        Ok(true)
-    })
+    let is_shared = shared.is_some_and(|shared| shared.try_put(out, value));
+    if !is_shared {
+        writer.accept(out, value, Flags::COPY, meta().as_mut())?;
+    }
+    out.on_copied();
+    Ok(true)
 }
 
 /// A retained broadcast, which new receivers also get.

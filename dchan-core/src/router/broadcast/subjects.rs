@@ -308,7 +308,9 @@ impl SubjectLanes {
         }
 
         // This is the task of a connection, which a panic in the application's `Serialize` must not end.
-        let put = AssertUnwindSafe(|| copy_to(lane, writer, value, None, || Some(meta)));
+        let put = AssertUnwindSafe(|| {
+            lane.update(|out| copy_to(out, writer, value, None, || Some(meta)))
+        });
         let is_put = !is_too_large
             && route.admit_missable_or_ask()
             && matches!(catch_unwind(put), Ok(Ok(true)));

@@ -146,6 +146,7 @@ impl Router {
 
         // The user's `Drop` must not run with the state locked either.
         drop(state);
+        broadcast.write();
         drop(replaced);
         drop(unkept);
         self.routes.run_deferred_effects();

@@ -173,3 +173,21 @@ async fn a_publisher_that_ends_unnoticed_causes_a_gap_within_eight_seconds() {
         assert!(matches!(next, Ok(Err(RecvError::Gap))), "phase {phase}: {next:?}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_light_publisher_writes_its_message_itself_and_leaves_a_burst_to_the_writer() {
+    let (_network, a, b) = two().await;
+    let mut all = open(&b).await.subscribe(">").unwrap();
+    let publisher = open_publisher(&a).await;
+    sleep(REST).await;
+    publisher.publish("room", 0).await.unwrap();
+    sleep(SECOND / 100).await;
+
+    // No other task runs until the last assertion.
+    let before = frames(&a, &b);
+    for number in 1..5 {
+        publisher.publish("room", number).now_or_never().unwrap().unwrap();
+        assert_eq!(frames(&a, &b), before + 1, "after message {number}");
+    }
+    assert_eq!(drain(&mut all, SECOND).await, messages(0..5));
+}
