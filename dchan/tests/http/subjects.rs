@@ -130,18 +130,17 @@ async fn rust_programs_and_the_api_exchange_subjects_and_texts_stay_texts() {
 async fn a_listener_gets_a_whole_burst_that_is_quicker_than_its_connection() {
     let (founder, joined) = Served::pair().await;
     let chat = joined.node.subjects::<String>("chat").publish_only().await.unwrap();
-    let listeners = [founder.listen("room"), founder.listen("room")];
+    let mut listener = founder.listen("room");
 
     let texts = Vec::from_iter((0..10).map(|number| number.to_string().repeat(300_000)));
     for text in &texts {
         chat.publish("room", text.clone()).await.unwrap();
     }
 
-    // The node has had all messages before the second listener begins to read.
-    for mut listener in listeners {
-        for (number, text) in texts.iter().enumerate() {
-            assert!(next(&mut listener)["value"] == *text, "message {number}");
-        }
+    // The node has had all messages before the listener begins to read.
+    soon("the flush", chat.flush()).await.unwrap();
+    for (number, text) in texts.iter().enumerate() {
+        assert!(next(&mut listener)["value"] == *text, "message {number}");
     }
 }
 
