@@ -77,6 +77,9 @@ fn check_count(run: &Run<'_>, subscription: &Subscription<'_>) -> Verdict {
     for process in run.timeline.endings_in(period) {
         if process.machine != subscription.process.machine || process.machine < run.plan.founders {
             outages += publishers_of(process.machine);
+        } else if process != subscription.process {
+            // The view may still list an earlier process of the subscriber's machine.
+            outages += 1;
         }
     }
 
