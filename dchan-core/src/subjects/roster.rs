@@ -9,6 +9,9 @@ use tokio::time::Instant;
 
 use crate::{NodeId, ReceiverId};
 
+/// How long a publisher that has left the view in silence may still return as the same one.
+const MAX_ABSENCE: Duration = Duration::from_secs(3600);
+
 /// The publishers in other processes, by the receivers that list them in the view.
 pub(crate) struct Roster {
     own_node: NodeId,
@@ -20,7 +23,16 @@ pub(crate) struct Roster {
 struct Publisher {
     node: NodeId,
     is_confirmed: bool,
-    last_listed: Instant,
+    /// `None` while the view has it.
+    absence: Option<Absence>,
+}
+
+#[derive(Clone, Copy)]
+struct Absence {
+    /// When the publisher left the view, or last confirmed outside it.
+    since: Instant,
+    /// Its node was silent, so it has not closed the name.
+    may_return: bool,
 }
 
 impl Roster {
@@ -44,21 +56,36 @@ impl Roster {
 
     /// Records the publishers that the view has. One that has left it unconfirmed is a gap.
     ///
-    /// A confirmed one is remembered for `memory`, so that it causes no gap if it returns with its lane intact.
-    pub(crate) fn on_view(&mut self, listed: &BTreeMap<ReceiverId, NodeId>, memory: Duration) {
-        let now = Instant::now();
+    /// A confirmation lasts for `memory` after that, so that a publisher causes no gap if it returns with its lane
+    /// intact. One that `is_silent` is remembered for longer, because its first message may come before its listing, and
+    /// must [confirm](Self::on_late_start) that.
+    pub(crate) fn on_view(
+        &mut self,
+        listed: &BTreeMap<ReceiverId, NodeId>,
+        memory: Duration,
+        is_silent: impl Fn(NodeId) -> bool,
+    ) {
         for (&listing, &node) in listed {
-            let unconfirmed = Publisher { node, is_confirmed: false, last_listed: now };
-            self.publishers.entry(listing).or_insert(unconfirmed).last_listed = now;
+            let unconfirmed = Publisher { node, is_confirmed: false, absence: None };
+            self.publishers.entry(listing).or_insert(unconfirmed).absence = None;
         }
 
+        let now = Instant::now();
         let mut is_gap = false;
         self.publishers.retain(|listing, publisher| {
             if listed.contains_key(listing) {
                 return true;
             }
-            is_gap |= !publisher.is_confirmed;
-            publisher.is_confirmed && now - publisher.last_listed < memory
+
+            is_gap |= publisher.absence.is_none() && !publisher.is_confirmed;
+            let absence = publisher.absence.get_or_insert_with(|| Absence {
+                since: now,
+                may_return: is_silent(publisher.node),
+            });
+
+            let time_away = now - absence.since;
+            publisher.is_confirmed &= time_away < memory;
+            publisher.is_confirmed || (absence.may_return && time_away < MAX_ABSENCE)
         });
         if is_gap {
             self.owe_gap();
@@ -71,7 +98,7 @@ impl Roster {
 
     /// Records that a publisher's lane has reached this process. Returns whether that is news.
     pub(crate) fn confirm(&mut self, listing: ReceiverId, node: NodeId) -> bool {
-        let confirmed = Publisher { node, is_confirmed: true, last_listed: Instant::now() };
+        let confirmed = Publisher { node, is_confirmed: true, absence: None };
         let before = self.publishers.insert(listing, confirmed);
         !before.is_some_and(|before| before.is_confirmed)
     }
@@ -101,8 +128,11 @@ impl Roster {
             return;
         }
 
-        for publisher in self.publishers.values_mut() {
-            publisher.is_confirmed |= publisher.node == node;
+        for publisher in self.publishers.values_mut().filter(|publisher| publisher.node == node) {
+            publisher.is_confirmed = true;
+            if let Some(absence) = &mut publisher.absence {
+                absence.since = Instant::now();
+            }
         }
         self.owe_gap();
     }

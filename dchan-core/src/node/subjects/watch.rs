@@ -146,7 +146,8 @@ impl Watch {
 
         let listed = self.publisher.others(&view);
         let lane_timeout = inner.shared.config.times.lane;
-        self.table.roster.lock().on_view(&listed, lane_timeout);
+        let is_silent = |node| !inner.peers.silence_of(node).is_zero();
+        self.table.roster.lock().on_view(&listed, lane_timeout, is_silent);
 
         for (listing, node) in listed {
             if self.may_publish_without_lane(listing, node) {

@@ -407,6 +407,27 @@ async fn a_publisher_that_is_lost_and_goes_on_causes_a_gap_then_and_one_when_it_
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_publisher_whose_messages_return_before_its_listing_causes_no_further_gap() {
+    let Cluster { network, list, a, b, .. } = &cluster_with_delays().await;
+    let reader = read(open(a).await.subscribe(">").unwrap());
+    publish_slowly(open_publisher(b).await, 0..900);
+    sleep(SECOND).await;
+
+    network.partition(a.addr(), b.addr());
+    sleep(10 * SECOND).await;
+    let entry = remove(list, b);
+    sleep(LONG).await;
+
+    network.heal_all();
+    sleep(10 * SECOND).await;
+    rejoin(list, b, entry);
+
+    let got = reader.await.unwrap();
+    assert_eq!(count_gaps(&got), 2, "{got:?}");
+    assert_holes_have_gaps(&got, 0..900);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_gap_is_not_held_back_for_long_by_a_publisher_that_never_replies() {
     let Cluster { network, list, a, b, c } = &Cluster::start().await;
     network.partition(a.addr(), b.addr());
