@@ -413,7 +413,8 @@ pub(crate) struct SendArgs {
     pub(crate) namespace: Namespace,
     /// Broadcast each message to all receivers instead of sending it to one; workers get no broadcasts
     ///
-    /// The ledger counts each copy. `returned` counts the messages that reached no receiver.
+    /// The ledger counts each copy that is sent. `returned` counts the messages that reached no receiver. A subscriber
+    /// that does not want a message gets no copy, and one that is too slow gets a gap in its place.
     #[arg(long, conflicts_with_all = ["at_least_once", "attempts", "dead_letters"])]
     pub(crate) broadcast: bool,
     /// With --broadcast: publish each message to this subject, such as `room.42`
