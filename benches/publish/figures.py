@@ -9,6 +9,13 @@ class Workload(NamedTuple):
     unit: str
 
 
+class SubjectLoad(NamedTuple):
+    title: str
+    audience: str
+    rate: int
+    instance_counts: list[int]
+
+
 WORKLOADS = {
     "push-1": Workload("One task pushes", "ms"),
     "begin": Workload("From a push to its handler", "ms"),
@@ -47,6 +54,12 @@ STREAM_PEERS = [*TONIC_STREAMS, "grpc-wide"]
 SENDER_COUNTS = [1, 10, 50]
 # The systems for publish and subscribe, and the hops that a message takes in each.
 SUBJECT_HOPS = {"dchan": 1, "nats": 2, "redis": 2}
+INSTANCE_COUNTS = [3, 10, 30]
+# The loads at which the cost of a message is measured. With two instances, no message is sent to one that does not want it.
+SUBJECT_LOADS = [
+    SubjectLoad("To one room", "room", 10_000, [2, *INSTANCE_COUNTS]),
+    SubjectLoad("To all instances", "all", 1000, INSTANCE_COUNTS),
+]
 # The rate for which times are given, in jobs or publishes a second.
 USUAL_RATE = 1000
 

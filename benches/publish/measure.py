@@ -4,18 +4,22 @@ import json
 import sys
 from collections.abc import Callable
 from dataclasses import dataclass, replace
+from itertools import product
 
 from figures import (
     CURVE_SYSTEMS,
     FAILOVER_SYSTEMS,
+    INSTANCE_COUNTS,
     QUEUE_SYSTEMS,
     SENDER_COUNTS,
     STREAM_PEERS,
     SUBJECT_HOPS,
+    SUBJECT_LOADS,
     SYNCING,
     TAIL_LIMIT_MS,
     TONIC_STREAMS,
     USUAL_RATE,
+    SubjectLoad,
 )
 from programs import CHANNELS, DURABLE, SLOW_FSYNC, SLOW_NETWORK, SUBJECTS, run
 from rates import highest_rate
@@ -24,6 +28,10 @@ FSYNC_DELAY_MS = 2
 ROUND_TRIP_DELAY_MS = 1
 HOP_DELAY_US = ROUND_TRIP_DELAY_MS * 1000 // 2
 WITH_SLOW_NETWORK = (SLOW_NETWORK, HOP_DELAY_US)
+# In a network namespace of its own, the kernel counts only the packets of this run.
+WITH_OWN_NETWORK = ("unshare", "--net", "sh", "-c", 'ip link set lo up && exec "$@"', "sh")
+# The share of a run by which a system may be behind while its cost is measured.
+MAX_LAG = 0.1
 
 
 @dataclass(frozen=True)
@@ -171,37 +179,65 @@ def turns(effort, workload, hops_by_contender):
 
 
 def subjects(effort: Effort) -> dict[str, dict[str, list[float]]]:
+    """The name of a figure is followed by its audience, if it is a cost, and by the number of instances: `cpu_us room 30`."""
     figures: dict[str, dict[str, list[float]]] = {}
+
+    def add(system: str, found: dict[str, float]) -> None:
+        for name, value in found.items():
+            figures.setdefault(name, {}).setdefault(system, []).extend(rounded([value]))
+
     for _ in range(effort.reps):
+        for instances, system in product(INSTANCE_COUNTS, SUBJECT_HOPS):
+            add(system, subject_times(system, instances, effort))
+        for load in SUBJECT_LOADS:
+            for instances, system in product(load.instance_counts, SUBJECT_HOPS):
+                add(system, subject_costs(system, instances, load, effort))
         for system in SUBJECT_HOPS:
-            for name, value in subjects_of(system, effort).items():
-                figures.setdefault(name, {}).setdefault(system, []).extend(rounded([value]))
+            add(system, {"highest_rate": highest_publish_rate(system, effort)})
     return figures
 
 
-def subjects_of(system: str, effort: Effort) -> dict[str, float]:
-    """Returns the figures of one repetition."""
-    usual = publish_at(USUAL_RATE, system, effort)
-    if usual["missing"] or usual["gaps"]:
-        sys.exit(f"{system} loses messages at {USUAL_RATE:,} publishes a second")
-    if usual["p50_us"] < SUBJECT_HOPS[system] * HOP_DELAY_US:
-        sys.exit(f"{system} takes {usual['p50_us']:.0f} µs to a subscriber, so a hop is not delayed")
+def subject_times(system: str, instances: int, effort: Effort) -> dict[str, float]:
+    found = publish(WITH_SLOW_NETWORK, system, effort, "--instances", instances, "--rate", USUAL_RATE, "--first-messages")
+    if not is_complete(found):
+        sys.exit(f"{system} loses messages at {USUAL_RATE:,} publishes a second with {instances} instances")
+    if found["p50_us"] < SUBJECT_HOPS[system] * HOP_DELAY_US:
+        sys.exit(f"{system} takes {found['p50_us']:.0f} µs to a subscriber, so a hop is not delayed")
+    return {f"{name} {instances}": found[name] for name in ["p50_us", "p99_us", "first_p50_us", "first_p99_us"]}
 
+
+def subject_costs(system: str, instances: int, load: SubjectLoad, effort: Effort) -> dict[str, float]:
+    """Runs without the delay, whose process would do a part of the kernel's work for each packet."""
+    options = ["--instances", instances, "--to", load.audience, "--rate", load.rate, "--bytes", 1000]
+    found = publish(WITH_OWN_NETWORK, system, effort, *options)
+    if not is_complete(found):
+        sys.exit(f"{system} loses messages at {load.rate:,} publishes a second with {instances} instances")
+    # The cost is divided by the messages that were due, and a system that is behind has not handled them all.
+    if found["p99_since_due_us"] > MAX_LAG * effort.period_secs * 1e6:
+        sys.exit(f"{system} falls behind with {instances} instances, so the machine is too busy")
+    return {f"{name} {load.audience} {instances}": found[name] for name in ["cpu_us", "bytes"]}
+
+
+def highest_publish_rate(system: str, effort: Effort) -> int:
     def is_sustained(rate: int) -> bool:
-        found = publish_at(rate, system, effort)
-        return not found["missing"] and not found["gaps"] and found["p99_since_due_us"] < TAIL_LIMIT_MS * 1000
+        found = publish(WITH_SLOW_NETWORK, system, effort, "--rate", rate)
+        return is_complete(found) and found["p99_since_due_us"] < TAIL_LIMIT_MS * 1000
 
     rate = highest_rate(is_sustained, effort.bisections)
     if rate == 0:
         sys.exit(f"{system} sustains no rate, so the machine is too busy")
-    return {"p50_us": usual["p50_us"], "p99_us": usual["p99_us"], "highest_rate": rate}
+    return rate
 
 
-def publish_at(rate: int, system: str, effort: Effort) -> dict[str, float]:
-    output = run(*WITH_SLOW_NETWORK, SUBJECTS, system, "--rate", rate, "--secs", effort.period_secs)
-    print(f"{system} at {rate:,}/s: {output}", file=sys.stderr)
+def publish(wrapper: tuple[object, ...], system: str, effort: Effort, *options: object) -> dict[str, float]:
+    output = run(*wrapper, SUBJECTS, system, "--secs", effort.period_secs, *options)
+    print(system, *options, output, file=sys.stderr)
     found: dict[str, float] = json.loads(output)
     return found
+
+
+def is_complete(found: dict[str, float]) -> bool:
+    return not found["missing"] and not found["gaps"]
 
 
 def nodes(effort):
@@ -253,6 +289,6 @@ PARTS = {
     "mounted": Part(mounted, ("tonic",), features=("nats",)),
     # The first half second of the turns is not counted.
     "senders": Part(senders, ("NATS",), Effort(secs=1.5), features=("nats",)),
-    "subjects": Part(subjects, ("NATS", "Redis"), Effort(reps=3, period_secs=3), features=("subjects",)),
+    "subjects": Part(subjects, ("NATS", "Redis"), Effort(reps=3, period_secs=2), features=("subjects",)),
     "nodes": Part(nodes, features=CHANNEL_FEATURES),
 }

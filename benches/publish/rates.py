@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 
-FIRST_RATE = 32_000
+FIRST_RATE = 128_000
 LOWEST_RATE = 1_000
 HIGHEST_RATE = 4_096_000
 

@@ -8,6 +8,7 @@ from figures import (
     CURVE_SYSTEMS,
     DCHAN,
     FAILOVER_SYSTEMS,
+    INSTANCE_COUNTS,
     LOSSES,
     NAMES,
     QUEUE_SYSTEMS,
@@ -15,6 +16,7 @@ from figures import (
     SIZES,
     STREAM_PEERS,
     SUBJECT_HOPS,
+    SUBJECT_LOADS,
     TAIL_LIMIT_MS,
     TONIC_STREAMS,
     USUAL_RATE,
@@ -266,13 +268,25 @@ def beside_idle(figures):
 
 
 def subjects(figures: dict[str, dict[str, list[float]]]) -> str:
-    rows = {
-        f"p50 at {USUAL_RATE:,} publishes/s, µs": figures["p50_us"],
-        f"p99 at {USUAL_RATE:,} publishes/s, µs": figures["p99_us"],
-        f"Highest rate with a p99 below {TAIL_LIMIT_MS} ms, publishes/s": figures["highest_rate"],
-    }
+    blocks = {}
+    for load in SUBJECT_LOADS:
+        costs = {f"cpu_us {load.audience}": "CPU time in µs", f"bytes {load.audience}": "bytes sent"}
+        blocks[f"{load.title}, {load.rate:,} messages/s"] = by_instances(figures, costs, load.instance_counts)
+
+    times = {"p50_us": "p50 in µs", "p99_us": "p99 in µs"}
+    blocks[f"From a publish to its room, {USUAL_RATE:,} messages/s"] = by_instances(figures, times, INSTANCE_COUNTS)
+    first_times = {f"first_{name}": title for name, title in times.items()}
+    blocks["From a subscribe to its first message"] = by_instances(figures, first_times, INSTANCE_COUNTS)
+    blocks[f"Highest rate with a p99 below {TAIL_LIMIT_MS} ms"] = {"3 instances, messages/s": figures["highest_rate"]}
+
     own, *peers = SUBJECT_HOPS
-    return beside_others("From a publish to its subscriber", rows, own, peers)
+    return "\n\n".join(beside_others(heading, rows, own, peers) for heading, rows in blocks.items())
+
+
+def by_instances(
+    figures: dict[str, dict[str, list[float]]], titles: dict[str, str], counts: list[int]
+) -> dict[str, dict[str, list[float]]]:
+    return {f"{count} instances, {title}": figures[f"{name} {count}"] for name, title in titles.items() for count in counts}
 
 
 def membership(figures):
