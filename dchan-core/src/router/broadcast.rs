@@ -30,15 +30,13 @@ use std::{
     time::{Duration, UNIX_EPOCH},
 };
 
-use serde::Serialize;
-
 use self::{
     pending::Retained,
     shared::{SharedCopy, Sharing},
     stalls::Stalls,
 };
 pub(super) use self::{
-    pending::{Measured, PendingBroadcast},
+    pending::{Cloned, Measured, PendingBroadcast},
     subjects::{KEEP_TIME, Kept, SubjectLanes},
     turns::BroadcastTurns,
 };
@@ -160,11 +158,11 @@ impl Broadcasts {
     /// Puts a copy of the broadcast `mark` into each lane, and returns the number of copies, including those that
     /// receivers of subjects do not want. Returns `None` if any lane cannot accept one yet. Lanes with an id from
     /// `first_new_lane` on are left out until their receivers have answered.
-    pub(super) fn put_all<T: Serialize + Clone + Send + 'static>(
+    pub(super) fn put_all(
         &mut self,
         origin: Origin<'_>,
         lanes: &Lanes,
-        broadcast: &mut PendingBroadcast<'_, T>,
+        broadcast: &mut PendingBroadcast<'_>,
         mark: CopyMark,
         first_new_lane: LaneId,
     ) -> Option<usize> {

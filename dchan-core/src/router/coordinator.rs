@@ -323,16 +323,19 @@ impl Router {
         }
     }
 
-    /// Waits until everything that was accepted before is settled.
-    pub(crate) async fn flush(&self) {
-        let flush =
-            self.change(|dispatch| FlushGuard { router: self, flush: dispatch.begin_flush() });
-        if self.choice.is_for_subjects() {
-            Erased::new(self.flush_subjects()).await;
-        }
-        while !flush.is_done() {
-            self.wait_for_settling(|| flush.is_done()).await;
-        }
+    /// Waits until everything that was accepted before is settled. The future is boxed, so that the application's crate
+    /// does not compile it.
+    pub(crate) fn flush(&self) -> Erased<'_, ()> {
+        Erased::new(async move {
+            let flush =
+                self.change(|dispatch| FlushGuard { router: self, flush: dispatch.begin_flush() });
+            if self.choice.is_for_subjects() {
+                self.flush_subjects().await;
+            }
+            while !flush.is_done() {
+                self.wait_for_settling(|| flush.is_done()).await;
+            }
+        })
     }
 
     /// Waits until `is_done` returns `true`, but for at most a heartbeat. A receiver in this process settles the

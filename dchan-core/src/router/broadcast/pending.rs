@@ -17,7 +17,7 @@ use crate::{
     pattern::SUBJECT_HEADER,
     peers::OutLaneState,
     router::{
-        LocalItem, Route,
+        LocalItem, LocalLane, Route,
         encode::take_has_private_sender,
         selection::{LaneWriter, Outgoing},
         values::erase,
@@ -25,13 +25,31 @@ use crate::{
     wire::{FilterNote, Flags},
 };
 
-/// A broadcast that is not in the lanes yet.
-pub(in crate::router) struct PendingBroadcast<'a, T> {
-    message: &'a mut Outgoing<Option<T>>,
+/// A broadcast that is not in the lanes yet. It has no type parameter, so that its code is compiled once.
+pub(in crate::router) struct PendingBroadcast<'a> {
+    value: &'a mut dyn Copies,
     measured: Measured,
-    clones: Vec<T>,
     /// Set if this thread must write the only copy for another process.
     due_write: Option<DueWrite>,
+}
+
+/// A message, and the clones of its value.
+pub(in crate::router) struct Cloned<'a, T> {
+    message: &'a mut Outgoing<Option<T>>,
+    clones: Vec<T>,
+}
+
+/// A [`Cloned`] without its type.
+pub(in crate::router) trait Copies: Send {
+    fn message(&self) -> &Outgoing;
+    fn message_mut(&mut self) -> &mut Outgoing;
+    /// See [`PendingBroadcast::clone_for`].
+    fn clone_for(&mut self, receivers: usize) -> Option<()>;
+    fn clones(&self) -> usize;
+    /// Puts a clone into a lane, and returns whether the lane has accepted it.
+    fn put_clone(&mut self, lane: &LocalLane, item: LocalItem<()>) -> bool;
+    /// Moves the value out. `None` if it has been moved out before.
+    fn retain(&mut self, bytes: u32, mark: CopyMark) -> Option<Arc<dyn Retained>>;
 }
 
 /// What one pass over a value has shown.
@@ -51,32 +69,74 @@ impl Measured {
     }
 }
 
-impl<'a, T: Serialize + Clone + Send + 'static> PendingBroadcast<'a, T> {
-    pub(in crate::router) fn new(message: &'a mut Outgoing<Option<T>>, measured: Measured) -> Self {
-        Self { message, measured, clones: Vec::new(), due_write: None }
+impl<'a, T> Cloned<'a, T> {
+    pub(in crate::router) fn new(message: &'a mut Outgoing<Option<T>>) -> Self {
+        Self { message, clones: Vec::new() }
+    }
+}
+
+impl<T: Serialize + Clone + Send + 'static> Copies for Cloned<'_, T> {
+    fn message(&self) -> &Outgoing {
+        self.message
+    }
+
+    fn message_mut(&mut self) -> &mut Outgoing {
+        self.message
+    }
+
+    fn clone_for(&mut self, receivers: usize) -> Option<()> {
+        let value = self.message.value.as_ref()?;
+        while self.clones.len() < receivers {
+            self.clones.push(value.clone());
+        }
+        Some(())
+    }
+
+    fn clones(&self) -> usize {
+        self.clones.len()
+    }
+
+    fn put_clone(&mut self, lane: &LocalLane, item: LocalItem<()>) -> bool {
+        let mut clone = self.clones.pop();
+        let is_put = clone.is_some() && lane.put_copy(&mut clone, item).is_ok();
+        // A clone that the lane has refused must not be dropped under the lock.
+        if let Some(clone) = clone {
+            self.clones.push(clone);
+        }
+        is_put
+    }
+
+    fn retain(&mut self, bytes: u32, mark: CopyMark) -> Option<Arc<dyn Retained>> {
+        let value = Mutex::new(self.message.value.take()?);
+        let headers = self.message.meta.take().map(|meta| meta.headers).unwrap_or_default();
+        Some(Arc::new(RetainedValue { value, bytes, headers, mark }))
+    }
+}
+
+impl<'a> PendingBroadcast<'a> {
+    pub(in crate::router) fn new(value: &'a mut dyn Copies, measured: Measured) -> Self {
+        Self { value, measured, due_write: None }
     }
 
     /// Clones the value until there is one for each of so many `receivers`. The caller must hold no lock. `None` if the
     /// value has been moved out.
     pub(in crate::router) fn clone_for(&mut self, receivers: usize) -> Option<()> {
-        let value = self.message.value.as_ref()?;
-        let needed = receivers.max(self.clones.len());
-        self.clones.resize_with(needed, || value.clone());
-        Some(())
+        self.value.clone_for(receivers)
     }
 
     pub(in crate::router) fn has_clones_for(&self, receivers: usize) -> bool {
-        receivers <= self.clones.len()
+        receivers <= self.value.clones()
     }
 
     /// Whether the message has turned out to be too large, or impossible to encode.
     pub(in crate::router) fn has_fault(&self) -> bool {
-        self.message.fault.is_some()
+        self.value.message().fault.is_some()
     }
 
-    /// The subject of the message, if it has one.
+    /// The subject of the message, or an empty text if it has none.
     pub(super) fn subject(&self) -> &str {
-        subject_of(self.message)
+        let meta = self.value.message().meta.as_ref();
+        meta.and_then(|meta| meta.headers.get(SUBJECT_HEADER)).unwrap_or_default()
     }
 
     pub(in crate::router) fn has_private_sender(&self) -> bool {
@@ -94,18 +154,17 @@ impl<'a, T: Serialize + Clone + Send + 'static> PendingBroadcast<'a, T> {
         writer: &LaneWriter,
         share: impl FnOnce(&[LaneCopy], &Outgoing, u32) -> Option<SharedCopy>,
     ) {
-        let Self { message, measured, clones, due_write } = self;
-        let message = &mut **message;
+        let Self { value, measured, due_write } = self;
         let bytes = measured.bytes;
 
         let len = u64::from(bytes);
         if let Some(max) = copies.iter().filter_map(|copy| copy.route.max_message()).min()
             && len > max
         {
-            return message.fail(EncodeFault::TooLarge { len, max });
+            return value.message_mut().fail(EncodeFault::TooLarge { len, max });
         }
 
-        let shared = share(copies, message, bytes);
+        let shared = share(copies, value.message(), bytes);
         // Several copies are left to the tasks of their connections, which can write them in parallel.
         let is_single =
             copies.iter().filter(|copy| matches!(copy.route, Route::Remote(_))).count() == 1;
@@ -113,6 +172,7 @@ impl<'a, T: Serialize + Clone + Send + 'static> PendingBroadcast<'a, T> {
             let lane_mark = copy.route.mark(copy.mark);
             copy.is_put = match &copy.route {
                 Route::Remote(lane) => {
+                    let message = value.message_mut();
                     let put = |out: &mut OutLaneState| {
                         put_remote(out, writer, message, shared.as_ref(), lane_mark, copy.note)
                     };
@@ -125,19 +185,15 @@ impl<'a, T: Serialize + Clone + Send + 'static> PendingBroadcast<'a, T> {
                     }
                 }
                 Route::Local(lane) => {
-                    let mut clone = clones.pop();
-                    let meta = marked(message, lane_mark, None).map(Box::new);
+                    let meta = marked(value.message(), lane_mark, None).map(Box::new);
                     let item = LocalItem { value: (), bytes, flags: Flags::COPY, meta };
-                    let is_put = clone.is_some() && lane.put_copy(&mut clone, item).is_ok();
-                    // A clone that the lane has refused must not be dropped under the lock.
-                    clones.extend(clone);
-                    is_put
+                    value.put_clone(lane, item)
                 }
             };
 
             if copy.is_put {
                 copy.route.on_copied(copy.mark);
-            } else if message.fault.is_some() {
+            } else if value.message().fault.is_some() {
                 break;
             }
         }
@@ -150,27 +206,15 @@ impl<'a, T: Serialize + Clone + Send + 'static> PendingBroadcast<'a, T> {
 
     /// Moves the message that was just published out, to be kept for replays. `None` if it has been moved out before.
     pub(in crate::router) fn take_kept(&mut self) -> Option<Kept> {
-        take_kept(self.message, self.measured.bytes)
+        let message = self.value.message_mut();
+        let value = message.value.take_erased(self.measured.bytes)?;
+        Some(Kept { value, headers: message.meta.take()?.headers })
     }
 
     /// Moves the value of a broadcast that was just sent out, to be retained. `None` if it has been moved out before.
     pub(in crate::router) fn take_retained(&mut self, mark: CopyMark) -> Option<Arc<dyn Retained>> {
-        let value = Mutex::new(self.message.value.take()?);
-        let headers = self.message.meta.take().map(|meta| meta.headers).unwrap_or_default();
-        let mark = CopyMark { is_late: true, ..mark };
-        Some(Arc::new(RetainedValue { value, bytes: self.measured.bytes, headers, mark }))
+        self.value.retain(self.measured.bytes, CopyMark { is_late: true, ..mark })
     }
-}
-
-fn subject_of(message: &Outgoing) -> &str {
-    let subject = message.meta.as_ref().and_then(|meta| meta.headers.get(SUBJECT_HEADER));
-    subject.unwrap_or_default()
-}
-
-fn take_kept(message: &mut Outgoing, bytes: u32) -> Option<Kept> {
-    let value = message.value.take_erased(bytes)?;
-    let headers = message.meta.take()?.headers;
-    Some(Kept { value, headers })
 }
 
 /// Puts a copy into a lane to another process. Returns `false` if the lane is closed, or if the message cannot be

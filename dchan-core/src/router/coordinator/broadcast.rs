@@ -20,7 +20,7 @@ use crate::{
     peers::{AwaitedView, Source},
     router::{
         Outgoing, Route, Unassigned,
-        broadcast::{Measured, Origin, PendingBroadcast, only_awaits_copies},
+        broadcast::{Cloned, Measured, Origin, PendingBroadcast, only_awaits_copies},
         taps::TapCopy,
     },
     timers::in_runtime,
@@ -56,7 +56,8 @@ impl Router {
         }
 
         let mut copies = None;
-        let mut broadcast = PendingBroadcast::new(message, measured);
+        let mut value = Cloned::new(message);
+        let mut broadcast = PendingBroadcast::new(&mut value, measured);
         // As a waiting sender, the broadcast makes other senders leave credit for it, and lanes ask for more.
         let _waiting = WaitingSender::begin(self);
         self.changes
@@ -103,9 +104,9 @@ impl Router {
 
     /// Puts a copy into each lane, and returns the number of copies. Returns `None` if any lane cannot accept one yet.
     /// Lanes with an id from `first_new_lane` on are left out until their receivers have answered.
-    fn put_copies<T: Serialize + Clone + Send + 'static>(
+    fn put_copies(
         &self,
-        broadcast: &mut PendingBroadcast<'_, T>,
+        broadcast: &mut PendingBroadcast<'_>,
         keeps_last: bool,
         first_new_lane: LaneId,
     ) -> Option<usize> {
