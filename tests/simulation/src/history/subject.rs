@@ -4,6 +4,9 @@ use std::time::Duration;
 
 #[derive(Debug)]
 pub(crate) enum SubjectEvent {
+    /// The process begins to open a name.
+    Opening,
+    Opened,
     /// `subscribe` or `inbox` has returned.
     Subscribed(u64, SubscriptionOptions),
     /// The subscription has taken all that has arrived, and is dropped.
@@ -32,6 +35,8 @@ pub(crate) struct SubscriptionOptions {
 /// A flush that has returned.
 #[derive(Debug)]
 pub(crate) struct SubjectFlush {
+    /// When the handle was opened or last flushed. An error is about the losses since then.
+    pub(crate) since: Duration,
     pub(crate) began: Duration,
     /// What the handle has published since its last flush.
     pub(crate) messages: Vec<u64>,

@@ -30,7 +30,7 @@ pub(super) fn check(run: &Run<'_>) -> Verdict {
         for publishes in by_publisher.values() {
             check_publisher(run, subscription, publishes)?;
         }
-        gaps::check(run, subscription)?;
+        gaps::check(run, &subjects, subscription)?;
     }
     check_flushes(run)
 }
@@ -166,9 +166,14 @@ fn check_flushes(run: &Run<'_>) -> Verdict {
             continue;
         };
         let is_slow = run.plan.focus == Some(Focus::Subjects) && *at > flush.began + TRANSIT;
-        let is_calm = run.timeline.is_calm(flush.began..*at);
-        require!(flush.is_ok || !is_calm, "a flush of {process:?} fails at {at:?} without a cause");
-        require!(!is_slow || !is_calm, "a flush of {process:?} lasts until {at:?} without a cause");
+        require!(
+            flush.is_ok || !run.timeline.is_calm(flush.since..*at),
+            "a flush of {process:?} fails at {at:?} without a cause"
+        );
+        require!(
+            !is_slow || !run.timeline.is_calm(flush.began..*at),
+            "a flush of {process:?} lasts until {at:?} without a cause"
+        );
     }
     Ok(())
 }

@@ -6,7 +6,7 @@
 mod interest;
 mod reader;
 
-use std::mem;
+use std::{mem, time::Duration};
 
 use dchan::{Subjects, subjects::Subscription};
 use tokio::{
@@ -48,6 +48,8 @@ struct Session {
     interest: Option<Interest>,
     /// The messages since the last flush.
     unflushed: Vec<u64>,
+    /// When the last flush has returned, or the opening has begun.
+    flushed_at: Duration,
     /// When the session closes the name. It stays open if that is the end of the active time.
     end: Instant,
 }
@@ -71,19 +73,22 @@ pub(super) fn start(app: &App) {
 
 async fn run_session(app: App, name: &'static str) -> Option<()> {
     let interest = chance(0.75).then(Interest::draw);
+    let flushed_at = app.world.history.now();
+    record(&app, SubjectEvent::Opening);
     let opening = app.node.subjects(name);
     let opened = match interest {
         Some(_) => opening.await,
         None => opening.publish_only().await,
     };
     let subjects = app.expect("opening subjects", opened)?;
+    record(&app, SubjectEvent::Opened);
 
     let end = if name == STEADY {
         app.world.calm_at()
     } else {
         app.deadline(pick(&[10, 4000]))
     };
-    Session { app, name, subjects, interest, unflushed: Vec::new(), end }
+    Session { app, name, subjects, interest, unflushed: Vec::new(), flushed_at, end }
         .run()
         .await
 }
@@ -226,7 +231,8 @@ impl Session {
         let began = app.world.history.now();
         let is_ok = self.subjects.flush().await.is_ok();
         let messages = mem::take(&mut self.unflushed);
-        record(app, SubjectEvent::Flushed(SubjectFlush { began, messages, is_ok }));
+        let since = mem::replace(&mut self.flushed_at, app.world.history.now());
+        record(app, SubjectEvent::Flushed(SubjectFlush { since, began, messages, is_ok }));
 
         // The end of a founder would excuse a loss.
         let is_founder = app.process.id.machine < app.plan().founders;
