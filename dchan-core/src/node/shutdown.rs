@@ -184,7 +184,8 @@ impl Node {
         // So do the requests that quorum calls have left for slow servers.
         let _late = timeout_at(deadlines.finish_work, inner.calls.queues.flush()).await;
 
-        let _late = timeout_at(deadlines.settle, inner.subjects.admit_absences()).await;
+        let preparing = inner.subjects.prepare_shutdown(inner.shared.config.times.suspect);
+        let _late = timeout_at(deadlines.settle, preparing).await;
 
         // 2. Senders close, and receivers return the messages that the application has not taken.
         inner.termination.announce_open_senders();
@@ -354,8 +355,7 @@ impl Inner {
     async fn settle_all(&self, missable: &mut u64) {
         let settling = async {
             let routers = self.all_routers();
-            let replays = join_all(routers.iter().map(|router| router.replay_to_all()));
-            let _late = timeout(self.shared.config.times.suspect, replays).await;
+            join_all(routers.iter().map(|router| router.replay_to_all())).await;
 
             // Repeat, because a failed message becomes a dead letter on another channel.
             while self.has_in_flight() {
@@ -374,8 +374,9 @@ impl Inner {
         }
     }
 
-    /// Gives `may_miss` receivers `times.suspect` to take their broadcast copies, then stops waiting for them. Adds the
-    /// number of copies that the node's ledger counts as unknown to `unknown`. Never returns.
+    /// Gives `may_miss` receivers `times.suspect` to take their broadcast copies, then stops waiting for them. Subscribers
+    /// to subjects have until they are out of reach, as in a flush. Adds the number of copies that the node's ledger
+    /// counts as unknown to `unknown`. Never returns.
     async fn give_up_missable(&self, unknown: &mut u64) {
         loop {
             sleep(self.shared.config.times.suspect).await;

@@ -4,12 +4,16 @@ mod publisher;
 mod registry;
 mod watch;
 
-use std::{any::TypeId, fmt, future::IntoFuture, marker::PhantomData, sync::Arc};
+use std::{any::TypeId, fmt, future::IntoFuture, marker::PhantomData, sync::Arc, time::Duration};
 
 use futures::future::join_all;
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
-use tokio_util::sync::CancellationToken;
+use tokio::{
+    sync::oneshot,
+    time::{sleep, timeout},
+};
+use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use self::{
     publisher::{Publisher, Publishers},
@@ -23,7 +27,7 @@ use super::{
 use crate::{
     Namespace, NamespaceError, OpenError, Receiver, Sender,
     channel::RawReceiver,
-    router::Choice,
+    router::{Choice, Router},
     subjects::{Dispatcher, OpenName, Roster, Source, Subjects, Table},
 };
 
@@ -58,13 +62,19 @@ pub(super) struct OpenNames {
     /// By name and message type. Those that only publish have no type.
     names: Registry<(Namespace, Option<TypeId>), OpenName>,
     publishers: Publishers,
+    /// The openings that register their listings or greet. A shutdown closes it.
+    introductions: TaskTracker,
     /// Whether this process replies to greetings, which it does from its first name on.
     serves_greetings: Mutex<bool>,
 }
 
 impl OpenNames {
-    /// Lets each publisher [admit](Publisher::try_admit_absence) that it was out of the view, before the node shuts down.
-    pub(super) async fn admit_absences(&self) {
+    /// Prepares the names for the node's shutdown. Openings get `grace` to [finish](Node::introduce), and each publisher
+    /// [admits](Publisher::try_admit_absence) it if it was out of the view.
+    pub(super) async fn prepare_shutdown(&self, grace: Duration) {
+        self.introductions.close();
+        let _late = timeout(grace, self.introductions.wait()).await;
+
         let publishers = self.publishers.all();
         join_all(publishers.iter().map(|publisher| publisher.try_admit_absence())).await;
     }
@@ -176,12 +186,60 @@ impl Node {
         if let Some(message_type) = message_type {
             table = Some(self.open_table(&name, message_type, &closed).await?);
         }
-        let listing = self.that_lets_stop().receiver::<()>(name.publishers().as_str()).await?;
+
+        let name = OpenName { sender, table, _close_on_drop: close_on_drop };
+        self.introduce(name, router, closed).await
+    }
+
+    /// [Lists](Self::list_and_greet) a name in a task that outlasts a cancelled opening by `times.suspect`. A listing
+    /// that leaves the view before it has greeted is a gap for the other processes (rule `subject-gaps`).
+    async fn introduce(
+        &self,
+        name: OpenName,
+        router: Arc<Router>,
+        closed: CancellationToken,
+    ) -> Result<OpenName, OpenError> {
+        let inner = self.inner();
+        let introduction = inner.subjects.introductions.token();
+        if inner.subjects.introductions.is_closed() {
+            return Err(OpenError::NodeStopped);
+        }
+
+        let node = self.that_lets_stop();
+        let grace = inner.shared.config.times.suspect;
+        let (mut opener, opened) = oneshot::channel();
+        inner.shared.spawn_until_stopped(async move {
+            let _introduction = introduction;
+            let giving_up = async {
+                opener.closed().await;
+                sleep(grace).await;
+            };
+            let listed = tokio::select! {
+                biased;
+                listed = node.list_and_greet(router, name.table.clone(), closed) => listed,
+                () = giving_up => return,
+            };
+
+            // If the opening was cancelled, this drops the name, which closes it.
+            let _cancelled = opener.send(listed.map(|()| name));
+        });
+        opened.await.unwrap_or(Err(OpenError::NodeStopped))
+    }
+
+    /// Registers the listing of a name, and greets the other processes. The listing stays until `closed` is cancelled.
+    async fn list_and_greet(
+        &self,
+        router: Arc<Router>,
+        table: Option<Arc<Table>>,
+        closed: CancellationToken,
+    ) -> Result<(), OpenError> {
+        let inner = self.inner();
+        let listing = self.receiver::<()>(router.namespace.publishers().as_str()).await?;
 
         let publisher = Publisher::new(inner.clone(), router, listing.id(), table.clone());
         publisher.greet_all().await?;
-        if let Some(table) = &table {
-            let watch = Watch::new(publisher.clone(), table.clone());
+        if let Some(table) = table {
+            let watch = Watch::new(publisher.clone(), table);
             self.spawn_until(&closed, watch.run());
         }
 
@@ -195,7 +253,7 @@ impl Node {
                 publisher.admit_absence().await;
             }
         });
-        Ok(OpenName { sender, table, _close_on_drop: close_on_drop })
+        Ok(())
     }
 
     /// Opens a receiver, whose messages go to the returned table until `closed` is cancelled.

@@ -70,8 +70,8 @@ impl Publisher {
         Ok(())
     }
 
-    /// Waits until the receivers that can be reached have their copies. A shutdown would give those that may miss some
-    /// less than a second, however steadily they take them.
+    /// Waits until the receivers that can be reached have their copies. A shutdown would give plain receivers with
+    /// `may_miss` less than a second, however steadily they take them.
     pub(crate) async fn wait_until_taken(&self) {
         // The two run together, so that a silent receiver is waited for only once. The flush fails if some copies were
         // lost, which the ledger shows anyway.

@@ -141,16 +141,11 @@ impl Server {
         self.stop.clone().drop_guard()
     }
 
-    /// Refuses further requests, except for probes and metrics. The future completes once the others have their responses,
-    /// and the subscribers have what was published.
+    /// Refuses further requests, except for probes and metrics. The future completes once the others have their responses.
     pub(crate) fn drain(&self) -> impl Future<Output = ()> + use<> {
         let requests = self.requests.clone();
         requests.close();
-        let site = self.site.clone();
-        async move {
-            requests.wait().await;
-            site.api.flush_published().await;
-        }
+        async move { requests.wait().await }
     }
 
     /// Closes all connections, and waits until all tasks have ended.

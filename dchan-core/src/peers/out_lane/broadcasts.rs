@@ -7,7 +7,7 @@ use super::OutLaneState;
 use crate::{
     FrameBatch,
     budget::{Allowance, Budget, MemoryReservation},
-    lane::{Copied, DEFAULT_CAPACITY},
+    lane::{Copied, DEFAULT_CAPACITY, Volume},
     wire::{NextBroadcast, ReceiverKind},
 };
 
@@ -20,6 +20,9 @@ pub(super) struct LaneBroadcasts {
     stream: Option<StreamPart>,
     /// The memory of the unsent copies that the receiver may miss, beyond what each lane may use.
     waiting: MemoryReservation,
+    /// The replays since the lane last had none unsettled, and the number of the message that follows the last one.
+    replays: Volume,
+    end_of_replays: u64,
 }
 
 /// The part of a router's broadcasts that one receiver is due.
@@ -48,7 +51,13 @@ impl StreamPart {
 impl LaneBroadcasts {
     /// `budget` is for the copies that all lanes hold for receivers that may miss them.
     pub(super) fn new(budget: Arc<Budget>) -> Self {
-        Self { copied: Copied::default(), stream: None, waiting: MemoryReservation::new(budget) }
+        Self {
+            copied: Copied::default(),
+            stream: None,
+            waiting: MemoryReservation::new(budget),
+            replays: Volume::default(),
+            end_of_replays: 0,
+        }
     }
 }
 
@@ -75,7 +84,7 @@ impl OutLaneState {
     /// Returns whether the lane may accept a copy that the receiver may miss, and requests what it lacks to send that.
     ///
     /// The receiver need not be slow if the lane has no credit, because a light sender has little. So the lane holds as much
-    /// as a default buffer.
+    /// as a default buffer, and its [replays](Self::on_replayed) beyond that.
     pub(crate) fn admit_missable_or_ask(&mut self) -> bool {
         if self.admit_or_ask() {
             return true;
@@ -84,7 +93,7 @@ impl OutLaneState {
         let unsent = self.lane.unsent();
         let has_memory = self.unsent_beyond_minimum() == 0 || !self.broadcasts.waiting.is_used_up();
         self.lane.is_open()
-            && unsent.is_within(DEFAULT_CAPACITY)
+            && unsent.is_within(DEFAULT_CAPACITY + self.room_for_replays())
             && has_memory
             && self.allowance.has_capacity(self.lane.held())
     }
@@ -97,6 +106,25 @@ impl OutLaneState {
             if bytes > 0 {
                 self.broadcasts.waiting.cover(bytes);
             }
+        }
+    }
+
+    /// Records that the lane has accepted a replay, after so much `before` it. A replay can repeat all that the lane holds,
+    /// and must not take the room of other subscriptions' messages (rule `summary-replay`).
+    pub(crate) fn on_replayed(&mut self, before: Volume) {
+        let accepted = self.lane.accepted();
+        let replays = self.room_for_replays() + accepted.saturating_sub(before);
+
+        // That is as much as the lane and its receiver's buffer hold together.
+        self.broadcasts.replays = replays.min(DEFAULT_CAPACITY * 2);
+        self.broadcasts.end_of_replays = accepted.messages;
+    }
+
+    fn room_for_replays(&self) -> Volume {
+        if self.lane.settled() < self.broadcasts.end_of_replays {
+            self.broadcasts.replays
+        } else {
+            Volume::default()
         }
     }
 

@@ -309,7 +309,10 @@ impl SubjectLanes {
 
         // This is the task of a connection, which a panic in the application's `Serialize` must not end.
         let put = AssertUnwindSafe(|| {
-            lane.update(|out| copy_to(out, writer, value, None, || Some(meta)))
+            lane.update(|out| {
+                let before = out.lane.accepted();
+                copy_to(out, writer, value, None, || Some(meta)).inspect(|_| out.on_replayed(before))
+            })
         });
         let is_put = !is_too_large
             && route.admit_missable_or_ask()

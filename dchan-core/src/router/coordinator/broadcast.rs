@@ -258,13 +258,14 @@ impl Router {
     }
 
     /// Gives up the lanes to other processes whose only unsettled messages are copies that their receivers may miss, so
-    /// that a shutdown need not wait for them. Copies that have arrived are still delivered. Returns how many messages
-    /// the ledgers of these lanes count as unknown.
+    /// that a shutdown need not wait for them. A lane to subscribers stays while they can be reached. Copies that have
+    /// arrived are still delivered. Returns how many messages the ledgers of these lanes count as unknown.
     pub(crate) fn abandon_missable(&self) -> u64 {
         let mut lanes = Vec::new();
         for route in self.state.lock().lanes.all() {
             if let Route::Remote(lane) = route
                 && route.may_miss()
+                && (!route.takes_only_broadcasts() || route.is_out_of_reach())
                 && lane.read(only_awaits_copies)
             {
                 lanes.push(lane.clone());

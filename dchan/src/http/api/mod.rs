@@ -101,11 +101,6 @@ impl Api {
         self.subjects.close_idle().await;
     }
 
-    /// Waits until the subscribers that can be reached have what requests have published.
-    pub(super) async fn flush_published(&self) {
-        self.subjects.flush().await;
-    }
-
     /// Returns whether a request for this path goes to the API, even if the API is off or has no such route.
     pub(super) fn serves(path: &str) -> bool {
         path == DESCRIPTION_PATH || PATH_PREFIXES.iter().any(|prefix| path.starts_with(prefix))

@@ -67,12 +67,6 @@ impl<H: Clone> OpenNames<H> {
         Ok(NameInUse(entry))
     }
 
-    /// Returns the handles of all open names.
-    pub(super) fn handles(&self) -> Vec<H> {
-        let entries = self.entries.lock();
-        entries.values().filter_map(|entry| entry.handle.get().cloned()).collect()
-    }
-
     /// Closes the names that have been idle for [`IDLE_TIMEOUT`].
     pub(super) fn close_idle(&self) {
         self.entries.lock().retain(|_, entry| is_needed(entry));

@@ -8,11 +8,10 @@ use dchan_core::{
     internal::{check_pattern, check_subject},
     subjects::{HEADER, PublishError},
 };
-use futures::{StreamExt, future::join_all, stream};
+use futures::{StreamExt, stream};
 use hyper::StatusCode;
 use serde_json::json;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
-use tracing::warn;
 
 use super::{
     JsonBody, Problem,
@@ -100,19 +99,6 @@ impl OpenSubjects {
             Some((stream::iter(pieces), (backlog, held)))
         });
         Ok(answer_with(events.flatten()))
-    }
-
-    /// Waits until the subscribers that can be reached have what was published. A publish is answered before that, and
-    /// a shutdown alone would give them less than a second.
-    pub(super) async fn flush(&self) {
-        let names = self.for_publishing.handles();
-        let results = join_all(names.iter().map(Subjects::flush)).await;
-
-        for (subjects, result) in names.iter().zip(results) {
-            if let Err(error) = result {
-                warn!(name = %subjects.name(), %error, "messages that were published over HTTP may be lost");
-            }
-        }
     }
 
     /// Closes each name when it has been idle for long enough. Never returns.

@@ -4,9 +4,6 @@ use std::time::Duration;
 
 #[derive(Debug)]
 pub(crate) enum SubjectEvent {
-    /// The process begins to open a name.
-    Opening,
-    Opened,
     /// `subscribe` or `inbox` has returned.
     Subscribed(u64, SubscriptionOptions),
     /// The subscription has taken all that has arrived, and is dropped.

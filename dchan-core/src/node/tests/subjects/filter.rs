@@ -272,7 +272,41 @@ async fn a_message_that_is_no_longer_kept_is_a_gap_only_for_the_subscription_tha
     assert_eq!(drain(&mut older, LONG).await, []);
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_replay_of_a_nearly_full_lane_takes_no_room_from_other_subscriptions() {
+    const COUNT: u64 = 1200;
+    let Pair { cluster, events, publisher } = &filtered_pair().await;
+    let mut older = events.subscribe("busy").unwrap().capacity_bytes(usize::MAX);
+    publish(publisher, "busy", 0..1).await;
+    expect(&mut older, 0..1).await;
+
+    cluster.network.partition(cluster.a.addr(), cluster.b.addr());
+    let mut newer = events.subscribe("*").unwrap().capacity_bytes(usize::MAX);
+    for number in 1..COUNT {
+        publisher.publish_with("busy", padding(), number).await.unwrap();
+    }
+    cluster.network.heal_all();
+
+    assert_eq!(drain(&mut older, LONG).await, messages(1..COUNT));
+    assert_eq!(drain(&mut newer, LONG).await, messages(1..COUNT));
+}
+
 // ---- the end of a publisher ----
+
+#[tokio::test(start_paused = true)]
+async fn a_shutdown_waits_for_a_subscriber_on_a_slow_path() {
+    const COUNT: u64 = 300;
+    let Pair { cluster, events, publisher } = &filtered_pair().await;
+    let mut room = events.subscribe("room").unwrap();
+
+    // The replay takes three seconds.
+    cluster.network.set_uplink(cluster.b.addr(), 300_000);
+    for number in 0..COUNT {
+        publisher.publish_with("room", padding(), number).await.unwrap();
+    }
+    cluster.b.clone().shutdown().await.unwrap();
+    assert_eq!(drain(&mut room, LONG).await, messages(0..COUNT));
+}
 
 #[tokio::test(start_paused = true)]
 async fn a_publisher_can_flush_and_exit_at_once() {

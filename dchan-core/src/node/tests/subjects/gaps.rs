@@ -127,6 +127,27 @@ async fn a_publisher_that_closes_during_the_opening_causes_no_gap() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_opening_that_is_cancelled_or_meets_a_shutdown_causes_no_gap() {
+    for shuts_down in [false, true] {
+        for millis in (0..100).step_by(5) {
+            let Cluster { a, b, .. } = &cluster_with_delays().await;
+            let mut all = open(a).await.subscribe(">").unwrap();
+
+            let opening = b.subjects::<u64>("events").into_future();
+            let time = Duration::from_millis(millis);
+            if shuts_down {
+                let _opening = tokio::spawn(opening);
+                sleep(time).await;
+                b.clone().shutdown().await.unwrap();
+            } else {
+                drop(timeout(time, opening).await);
+            }
+            assert_eq!(drain(&mut all, LONG).await, [], "{shuts_down} after {time:?}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_opening_asks_no_node_without_the_name() {
     let cluster = Cluster::start().await;
     let _other_name = cluster.b.subjects::<u64>("other").await.unwrap();

@@ -11,8 +11,6 @@ use crate::{
 pub(super) struct Subjects<'a> {
     pub(super) publishes: BTreeMap<u64, Publish<'a>>,
     pub(super) subscriptions: BTreeMap<u64, Subscription<'a>>,
-    /// How many openings of each process have not succeeded.
-    unfinished_openings: BTreeMap<ProcessId, usize>,
     /// The subjects of all inboxes so far.
     inboxes: BTreeSet<&'a str>,
 }
@@ -53,14 +51,8 @@ impl<'a> Subjects<'a> {
         Ok(subjects)
     }
 
-    pub(super) fn has_unfinished_opening(&self, process: ProcessId) -> bool {
-        self.unfinished_openings.get(&process).is_some_and(|count| *count > 0)
-    }
-
     fn add(&mut self, now: Moment, process: ProcessId, event: &'a SubjectEvent) -> Verdict {
         match *event {
-            SubjectEvent::Opening => *self.unfinished_openings.entry(process).or_default() += 1,
-            SubjectEvent::Opened => *self.unfinished_openings.entry(process).or_default() -= 1,
             SubjectEvent::Publishing(number, name, ref subject) => {
                 let publish = Publish {
                     number,

@@ -1,37 +1,29 @@
 //! A subscription gets no gap without a cause. It gets at most one for each publisher and outage, or two if that outlasts
 //! the lane (rule `subject-gaps`).
 
-use super::facts::{Subjects, Subscription};
+use super::facts::Subscription;
 use crate::{
     history::{Ending, Fault, ProcessId},
     model::{Run, Verdict, require, timeline::RECOVERY},
     plan::{FaultKind, Focus, subjects::STEADY},
 };
 
-pub(super) fn check(
-    run: &Run<'_>,
-    subjects: &Subjects<'_>,
-    subscription: &Subscription<'_>,
-) -> Verdict {
+pub(super) fn check(run: &Run<'_>, subscription: &Subscription<'_>) -> Verdict {
     if subscription.options.may_overflow {
         return Ok(());
     }
-    check_causes(run, subjects, subscription)?;
+    check_causes(run, subscription)?;
     check_count(run, subscription)
 }
 
-fn check_causes(
-    run: &Run<'_>,
-    subjects: &Subjects<'_>,
-    subscription: &Subscription<'_>,
-) -> Verdict {
+fn check_causes(run: &Run<'_>, subscription: &Subscription<'_>) -> Verdict {
     for gap in &subscription.gaps {
         // A publisher that was cut off counts as lost only after `times.lane`. A hasty shutdown gives up its lanes before
         // its process ends.
         let around = gap.at.saturating_sub(run.plan.lane())..gap.at + RECOVERY;
         require!(
             !run.timeline
-                .has_only_planned_changes(around, |process| is_graceful(run, subjects, process)),
+                .has_only_planned_changes(around, |process| is_graceful(run, process)),
             "subscription {} got a gap at {:?}, although all was calm",
             subscription.number,
             gap.at
@@ -40,15 +32,13 @@ fn check_causes(
     Ok(())
 }
 
-/// Whether a process has ended without causing a gap. A shutdown causes one if it leaves the cluster without a leader,
-/// or interrupts an opening, whose listing then leaves the view unconfirmed.
-fn is_graceful(run: &Run<'_>, subjects: &Subjects<'_>, process: ProcessId) -> bool {
+/// Whether a process has ended without causing a gap. A shutdown causes one if it leaves the cluster without a leader.
+fn is_graceful(run: &Run<'_>, process: ProcessId) -> bool {
     let ending = run.timeline.ending(process);
     let is_needed = run.plan.founders < 3 && process.machine < run.plan.founders;
     matches!(ending, Some((_, Ending::ShutDown { is_clean: true })))
         && !run.timeline.is_hasty(process)
         && !is_needed
-        && !subjects.has_unfinished_opening(process)
 }
 
 /// Compares the number of gaps with that of the outages of single publishers.

@@ -30,7 +30,7 @@ pub(super) fn check(run: &Run<'_>) -> Verdict {
         for publishes in by_publisher.values() {
             check_publisher(run, subscription, publishes)?;
         }
-        gaps::check(run, &subjects, subscription)?;
+        gaps::check(run, subscription)?;
     }
     check_flushes(run)
 }

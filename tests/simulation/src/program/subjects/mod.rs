@@ -74,14 +74,12 @@ pub(super) fn start(app: &App) {
 async fn run_session(app: App, name: &'static str) -> Option<()> {
     let interest = chance(0.75).then(Interest::draw);
     let flushed_at = app.world.history.now();
-    record(&app, SubjectEvent::Opening);
     let opening = app.node.subjects(name);
     let opened = match interest {
         Some(_) => opening.await,
         None => opening.publish_only().await,
     };
     let subjects = app.expect("opening subjects", opened)?;
-    record(&app, SubjectEvent::Opened);
 
     let end = if name == STEADY {
         app.world.calm_at()
