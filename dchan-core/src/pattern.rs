@@ -26,6 +26,10 @@ pub fn check_subject(subject: &str) -> Result<(), String> {
 
 /// Returns why a new subscription cannot have a pattern: it is invalid, or would miss what its author means.
 pub fn check_pattern(pattern: &str) -> Result<(), String> {
+    if is_plain_name(pattern) {
+        return Ok(());
+    }
+
     check_stored_pattern(pattern)?;
     let Some(mistake) = likely_mistake(pattern) else {
         return Ok(());
@@ -104,7 +108,15 @@ fn is_inbox_id(part: &str) -> bool {
 }
 
 pub(crate) fn has_wildcard(text: &str) -> bool {
-    text.contains(ANY_PART) || text.contains(ANY_REST)
+    text.bytes().any(|byte| matches!(byte, b'*' | b'>'))
+}
+
+/// Recognises the usual names in one pass. They pass all checks, which otherwise take a pass each.
+fn is_plain_name(text: &str) -> bool {
+    let is_plain_byte = |byte: &u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
+    let mut parts = text.as_bytes().split(|byte| *byte == b'.');
+    text.len() <= Namespace::MAX
+        && parts.all(|part| !part.is_empty() && part.iter().all(is_plain_byte))
 }
 
 /// Describes what a valid pattern takes literally, although its author hardly means it so.
@@ -143,6 +155,10 @@ fn respelled(pattern: &str) -> String {
 
 /// Checks a subject or a topic. `kind` says in the error which of them the name is.
 fn check_name(kind: &str, name: &str) -> Result<(), String> {
+    if is_plain_name(name) {
+        return Ok(());
+    }
+
     check_parts(kind, name)?;
     if has_wildcard(name) {
         return Err(format!(
@@ -170,4 +186,25 @@ fn check_parts(kind: &str, text: &str) -> Result<(), String> {
         ));
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::{collection::vec, prelude::*, sample::select};
+
+    use super::*;
+
+    const PIECES: [&str; 14] =
+        ["a", "Z", "7", "-", "_", ".", ".", "*", ">", "#", "+", " ", "/+/", "\n"];
+
+    proptest! {
+        #[test]
+        fn a_plain_name_passes_the_checks_that_it_skips(pieces in vec(select(&PIECES[..]), 0..5)) {
+            let text = pieces.concat();
+            if is_plain_name(&text) {
+                prop_assert_eq!(check_stored_pattern(&text), Ok(()));
+                prop_assert!(!has_wildcard(&text) && likely_mistake(&text).is_none());
+            }
+        }
+    }
 }

@@ -155,6 +155,21 @@ impl Broadcasts {
 
     // ---- sending ----
 
+    /// Returns how many receivers in this process get a broadcast, each of which needs a clone. Call this before
+    /// [`put_all`](Self::put_all), under the same lock.
+    pub(super) fn plan_local_copies(
+        &mut self,
+        lanes: &Lanes,
+        broadcast: &PendingBroadcast<'_>,
+    ) -> usize {
+        let others = lanes.active_except(self.subjects.is_some());
+        let mut count = others.filter(|route| route.is_local_receiver()).count();
+        if let Some(subjects) = &mut self.subjects {
+            count += subjects.ask_local_receivers(broadcast.subject());
+        }
+        count
+    }
+
     /// Puts a copy of the broadcast `mark` into each lane, and returns the number of copies, including those that
     /// receivers of subjects do not want. Returns `None` if any lane cannot accept one yet. Lanes with an id from
     /// `first_new_lane` on are left out until their receivers have answered.
@@ -351,7 +366,7 @@ enum CopyAdmission {
 
 impl Route {
     /// Whether the lane leads to a receiver in this process that gets broadcasts.
-    pub(super) fn is_local_receiver(&self) -> bool {
+    fn is_local_receiver(&self) -> bool {
         matches!(self, Self::Local(lane) if !lane.leads_to_worker())
     }
 

@@ -14,6 +14,8 @@ use crate::{ReceiverId, lane::ReceiptCell, peers::OutLane};
 pub(super) struct Lanes {
     /// Sorted, so that a run can be repeated exactly.
     active: BTreeMap<ReceiverId, Route>,
+    /// How many of them lead to receivers of subjects.
+    active_for_subjects: usize,
     draining: Vec<Route>,
     /// All lanes were told to end, and no more are opened.
     ended: bool,
@@ -51,7 +53,16 @@ impl Lanes {
 
     /// Adds a lane that was just opened.
     pub(super) fn insert(&mut self, route: Route) {
-        self.active.insert(route.receiver(), route);
+        let receiver = route.receiver();
+        if self.active.insert(receiver, route).is_none() && receiver.takes_only_broadcasts() {
+            self.active_for_subjects += 1;
+        }
+    }
+
+    fn remove_active(&mut self, receiver: ReceiverId) -> Option<Route> {
+        let route = self.active.remove(&receiver)?;
+        self.active_for_subjects -= usize::from(receiver.takes_only_broadcasts());
+        Some(route)
     }
 
     /// Marks the lanes to these receivers, so that each tells its receiver why it ends: the receiver has left the view.
@@ -67,7 +78,7 @@ impl Lanes {
 
     /// Counts the active lane to a receiver as draining, and returns it. The caller must [stop](Route::stop) it.
     pub(super) fn begin_draining(&mut self, receiver: ReceiverId) -> Option<Route> {
-        let route = self.active.remove(&receiver)?;
+        let route = self.remove_active(receiver)?;
         self.draining.push(route.clone());
         Some(route)
     }
@@ -77,7 +88,7 @@ impl Lanes {
         // The receiver may have a new lane already, while this one was draining.
         let receiver = route.receiver();
         if self.active.get(&receiver).is_some_and(|active| active.is(route)) {
-            self.active.remove(&receiver);
+            self.remove_active(receiver);
             return Some(RemovedLane::Active);
         }
 
@@ -103,13 +114,15 @@ impl Lanes {
         self.active.values()
     }
 
-    /// The active lanes, without those to receivers of subjects if `except_subjects`. Those are not even read.
+    /// The active lanes, without those to receivers of subjects if `except_subjects`. If there are no others, that takes
+    /// no time.
     pub(super) fn active_except(&self, except_subjects: bool) -> impl Iterator<Item = &Route> {
-        let is_left_out = move |id: &ReceiverId| except_subjects && id.takes_only_broadcasts();
+        let left_out = if except_subjects { self.active_for_subjects } else { 0 };
         self.active
             .iter()
-            .filter(move |(id, _)| !is_left_out(id))
+            .filter(move |(id, _)| left_out == 0 || !id.takes_only_broadcasts())
             .map(|(_, route)| route)
+            .take(self.active.len() - left_out)
     }
 
     /// The active lanes to other processes.

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::{
     MAX_ENTRIES,
     entries::{Entries, MAX_SUMMARIES},
-    entry::entries_for,
+    entry::{entries_for, is_for_wildcard},
     recent::{Published, Recent},
     sent_copies::SentCopies,
 };
@@ -33,6 +33,8 @@ pub(crate) struct Audience<L, M> {
     unfiltered: BTreeSet<Place>,
     filtered: BTreeSet<Place>,
     entries: Entries,
+    /// Any summary has had a pattern with a wildcard.
+    has_had_wildcards: bool,
     recent: Recent<M>,
     /// The last round in which the receivers were asked for an update.
     round: u64,
@@ -97,6 +99,7 @@ impl<L, M: Published> Audience<L, M> {
             unfiltered: BTreeSet::new(),
             filtered: BTreeSet::new(),
             entries: Entries::default(),
+            has_had_wildcards: false,
             recent: Recent::new(),
             round: 0,
             futile_events: 0,
@@ -169,7 +172,7 @@ impl<L, M: Published> Audience<L, M> {
     pub(crate) fn select(&mut self, subject: &str, found: &mut Vec<Place>) {
         found.clear();
         if !self.filtered.is_empty() {
-            for entry in entries_for(subject) {
+            for entry in entries_for(subject, self.has_had_wildcards) {
                 self.entries.find(entry, found);
             }
         }
@@ -261,6 +264,7 @@ impl<L, M: Published> Audience<L, M> {
         member.sequence = update.sequence;
         parts.added.sort_unstable();
         parts.removed.sort_unstable();
+        self.has_had_wildcards |= parts.added.iter().copied().any(is_for_wildcard);
 
         let replays = self.replays(place, &update, &parts.added);
         self.apply(place, &update, &parts)?;
@@ -293,7 +297,7 @@ impl<L, M: Published> Audience<L, M> {
         }
         for (index, message) in self.recent.since(first_index, began.time) {
             let is_added = |entry| added.binary_search(&entry).is_ok();
-            if wants_all || entries_for(message.subject()).any(is_added) {
+            if wants_all || entries_for(message.subject(), self.has_had_wildcards).any(is_added) {
                 let position = filter.sent.first_after(index).unwrap_or(member.copies);
                 let note = FilterNote::Replay { numbers, position };
                 replays.push(Replay { index: Some(index), note });

@@ -11,6 +11,8 @@ use crate::{
 
 /// How many digits the inboxes of one receiver have in common.
 const SHARED_INBOX_DIGITS: usize = 8;
+/// Set in the entries of patterns with a wildcard, and in no others.
+const WILDCARD_BIT: u32 = 1;
 
 /// Returns the beginning of the inboxes of a receiver that has drawn this number.
 pub(crate) fn inbox_prefix(random: u32) -> String {
@@ -19,28 +21,43 @@ pub(crate) fn inbox_prefix(random: u32) -> String {
 
 /// Returns the entry of a valid pattern: the hash of its text before the first wildcard.
 pub(crate) fn entry_of(pattern: &str) -> Entry {
-    let end = if is_inbox(pattern) {
-        INBOX_PREFIX.len() + SHARED_INBOX_DIGITS
-    } else {
-        pattern.find(['*', '>']).unwrap_or(pattern.len())
-    };
-    hash(&pattern[..end])
+    if is_inbox(pattern) {
+        return literal(&pattern[..INBOX_PREFIX.len() + SHARED_INBOX_DIGITS]);
+    }
+    match pattern.find(['*', '>']) {
+        Some(end) => beginning(&pattern[..end]),
+        None => literal(pattern),
+    }
 }
 
-/// Returns the entries of all patterns that may match a subject.
-pub(super) fn entries_for(subject: &str) -> impl Iterator<Item = Entry> {
-    let after_dots = subject.match_indices('.').map(|(at, _)| at + 1);
-    let beginnings = std::iter::once(0).chain(after_dots).map(|end| hash(&subject[..end]));
+/// Whether an entry is that of a pattern with a wildcard.
+pub(super) fn is_for_wildcard(entry: Entry) -> bool {
+    entry.0 & WILDCARD_BIT != 0
+}
 
-    let for_wildcards = (!is_inbox(subject)).then_some(beginnings);
+/// Returns the entries of all patterns that may match a subject. Each lookup is likely to miss the CPU's cache, so those
+/// of patterns with wildcards are left out unless there may be any.
+pub(super) fn entries_for(subject: &str, with_wildcards: bool) -> impl Iterator<Item = Entry> {
+    let after_dots = subject.match_indices('.').map(|(at, _)| at + 1);
+    let beginnings = std::iter::once(0).chain(after_dots).map(|end| beginning(&subject[..end]));
+
+    let for_wildcards = (with_wildcards && !is_inbox(subject)).then_some(beginnings);
     std::iter::once(entry_of(subject)).chain(for_wildcards.into_iter().flatten())
 }
 
+fn literal(text: &str) -> Entry {
+    Entry(hash(text) & !WILDCARD_BIT)
+}
+
+fn beginning(text: &str) -> Entry {
+    Entry(hash(text) | WILDCARD_BIT)
+}
+
 /// All nodes must agree on this hash, so it has no key. A collision only makes a summary wider.
-fn hash(text: &str) -> Entry {
+fn hash(text: &str) -> u32 {
     let mut hasher = SipHasher13::new();
     hasher.write(text.as_bytes());
-    Entry(hasher.finish() as u32)
+    hasher.finish() as u32
 }
 
 #[cfg(test)]
@@ -51,7 +68,8 @@ mod tests {
     use crate::pattern::intersection;
 
     fn lets_through(pattern: &str, subject: &str) -> bool {
-        entries_for(subject).any(|entry| entry == entry_of(pattern))
+        let wanted = entry_of(pattern);
+        entries_for(subject, is_for_wildcard(wanted)).any(|entry| entry == wanted)
     }
 
     proptest! {

@@ -38,6 +38,7 @@ pub(in crate::router) struct SubjectLanes {
     stream: u64,
     audience: Audience<SubjectLane, Kept>,
     places: BTreeMap<ReceiverId, Place>,
+    local: Vec<LocalReceiver>,
     /// The lanes that want the message which is being published.
     selected: Vec<Place>,
     /// No summary has kept that message from a lane.
@@ -56,8 +57,14 @@ struct SubjectLane {
     route: Route,
     /// The number of the next copy that the receiver is due.
     next: u64,
-    /// Set if the receiver is in this process.
-    local: Option<Arc<SharedSummaries>>,
+}
+
+/// A receiver in this process. It needs no summary, because its subscriptions can be asked.
+struct LocalReceiver {
+    place: Place,
+    summaries: Arc<SharedSummaries>,
+    /// Its answer for the message that is being published.
+    wants_message: bool,
 }
 
 /// A message that may have to be replayed. Dropping it runs code of the application, which must hold no lock then.
@@ -83,6 +90,7 @@ impl SubjectLanes {
             stream,
             audience: Audience::new(),
             places: BTreeMap::new(),
+            local: Vec::new(),
             selected: Vec::new(),
             is_wanted_everywhere: false,
             other_copies: 0,
@@ -97,14 +105,15 @@ impl SubjectLanes {
     /// Adds a lane when the router's next broadcast is `next`, and returns where the lane's own numbers begin. That is
     /// above those of an earlier lane to the receiver, unless nothing was left out of that one.
     pub(super) fn begin_lane(&mut self, route: &Route, next: NextBroadcast) -> NextBroadcast {
-        let local = match route {
-            Route::Local(lane) => lane.summaries(),
-            Route::Remote(_) => None,
-        };
         let number = next.number + self.other_copies;
-
-        let place = self.audience.add(SubjectLane { route: route.clone(), next: number, local });
+        let place = self.audience.add(SubjectLane { route: route.clone(), next: number });
         self.places.insert(route.receiver(), place);
+
+        if let Route::Local(lane) = route
+            && let Some(summaries) = lane.summaries()
+        {
+            self.local.push(LocalReceiver { place, summaries, wants_message: false });
+        }
         self.tell(place);
         NextBroadcast { number, retained_before: 0 }
     }
@@ -115,6 +124,7 @@ impl SubjectLanes {
             return;
         };
         self.places.remove(&route.receiver());
+        self.local.retain(|local| local.place != place);
 
         let last_state = self.audience.remove(place, spent);
         if let (Route::Remote(lane), Some(state)) = (route, last_state) {
@@ -151,17 +161,26 @@ impl SubjectLanes {
 
     // ---- publishing ----
 
+    /// Returns how many receivers in this process want a subject, and notes them for [`select`](Self::select).
+    pub(super) fn ask_local_receivers(&mut self, subject: &str) -> usize {
+        let mut count = 0;
+        for local in &mut self.local {
+            local.wants_message = local.summaries.wants(subject);
+            count += usize::from(local.wants_message);
+        }
+        count
+    }
+
     /// Appends a copy for each lane that may want a subject and has room. Returns how many lanes do not want it.
     pub(super) fn select(&mut self, subject: &str, copies: &mut Vec<LaneCopy>) -> usize {
-        let Self { audience, selected, .. } = self;
-        audience.select(subject, selected);
-        self.is_wanted_everywhere = selected.len() == self.places.len();
-        selected.retain(|place| {
-            audience.lane(*place).local.as_ref().is_none_or(|local| local.wants(subject))
-        });
+        self.audience.select(subject, &mut self.selected);
+        self.is_wanted_everywhere = self.selected.len() == self.places.len();
+        for local in self.local.iter().filter(|local| !local.wants_message) {
+            self.selected.retain(|place| *place != local.place);
+        }
 
         for &place in &self.selected {
-            let SubjectLane { route, next, .. } = self.audience.lane(place);
+            let SubjectLane { route, next } = self.audience.lane(place);
             if route.is_open() && route.admit_missable_or_ask() {
                 let note = self.audience.note(place);
                 copies.push(LaneCopy { note, ..LaneCopy::new(route.clone(), self.mark(*next)) });
@@ -294,7 +313,7 @@ impl SubjectLanes {
 
     /// Puts a replay into a lane. If the lane cannot take it, its number is a hole, which the receiver learns of.
     fn replay(&mut self, lane: &Arc<OutLane>, place: Place, replay: Replay, writer: &LaneWriter) {
-        let SubjectLane { route, next, .. } = self.audience.lane(place);
+        let SubjectLane { route, next } = self.audience.lane(place);
         let mark = self.mark(*next);
         let mut meta = Meta { note: Some(Box::new(replay.note)), ..Meta::default() };
         meta.copy = route.mark(mark);
@@ -311,7 +330,8 @@ impl SubjectLanes {
         let put = AssertUnwindSafe(|| {
             lane.update(|out| {
                 let before = out.lane.accepted();
-                copy_to(out, writer, value, None, || Some(meta)).inspect(|_| out.on_replayed(before))
+                copy_to(out, writer, value, None, || Some(meta))
+                    .inspect(|_| out.on_replayed(before))
             })
         });
         let is_put = !is_too_large

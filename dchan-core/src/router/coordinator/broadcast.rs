@@ -110,14 +110,16 @@ impl Router {
         keeps_last: bool,
         first_new_lane: LaneId,
     ) -> Option<usize> {
-        // The user's `Clone` may send messages, and so must not run with the state locked. The clones are made first,
-        // and more are made if receivers have been added before the lock is taken.
+        // The user's `Clone` may send messages, and so must not run with the state locked. The lock is taken again after
+        // the clones are made, and more are made if receivers have been added meanwhile.
+        let mut local_copies = 0;
         let mut state = loop {
-            let published = count_local_receivers(self.routes.load_all().iter());
-            broadcast.clone_for(published)?;
+            broadcast.clone_for(local_copies)?;
 
-            let state = self.state.lock();
-            if broadcast.has_clones_for(count_local_receivers(state.lanes.active())) {
+            let mut state = self.state.lock();
+            let State { broadcasts, lanes, .. } = &mut *state;
+            local_copies = broadcasts.plan_local_copies(lanes, broadcast);
+            if broadcast.has_clones_for(local_copies) {
                 break state;
             }
         };
@@ -150,7 +152,9 @@ impl Router {
         broadcast.write();
         drop(replaced);
         drop(unkept);
-        self.routes.run_deferred_effects();
+        if local_copies > 0 {
+            self.routes.run_deferred_effects();
+        }
         copies
     }
 
@@ -350,9 +354,4 @@ impl Router {
         drop(state);
         self.routes.run_deferred_effects();
     }
-}
-
-/// Counts the lanes to receivers in this process, each of which needs a clone of a broadcast.
-fn count_local_receivers<'a>(routes: impl Iterator<Item = &'a Route>) -> usize {
-    routes.filter(|route| route.is_local_receiver()).count()
 }
