@@ -98,7 +98,7 @@ async fn a_sender_that_need_not_wait_lets_its_messages_leave() {
     two.stop().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn lone_messages_on_many_lanes_leave_together() {
     let two = Two::start().await;
     let (mut senders, mut receivers) = (Vec::new(), Vec::new());
