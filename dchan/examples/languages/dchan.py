@@ -10,6 +10,9 @@ the HTTP API of a node. They block, so an async handler runs them with `asyncio.
 """
 
 import asyncio
+import atexit
+import base64
+import collections
 import concurrent.futures
 import contextlib
 import functools
@@ -21,6 +24,7 @@ import queue
 import re
 import select
 import signal
+import socket
 import ssl
 import sys
 import threading
@@ -41,7 +45,7 @@ from collections.abc import (
     Mapping,
 )
 from dataclasses import dataclass, field
-from typing import Any, Literal, NoReturn, overload
+from typing import Any, ClassVar, Literal, NoReturn, overload
 
 __all__ = [
     "CallError",
@@ -68,6 +72,10 @@ _REMEMBER = "5m"
 _GRACE = 3
 # After so many seconds of silence within a response, its node is lost. A stream without items has a comment every 15 s.
 _SILENCE = 45
+# A connection is used again for so many seconds. Many proxies close it after 5 s, and a request that crosses that is lost.
+_KEEP_ALIVE = 4
+# So many connections are kept for later requests.
+_MAX_IDLE = 64
 # dchan restarts a program that writes a line of more bytes, which would end its other jobs too.
 _MAX_LINE = (64 << 20) - 4
 # A longer reason for a failure is cut, in characters.
@@ -242,6 +250,9 @@ def stream(
                 problem = request.parse(data)
                 raise request.error(f"the stream has failed after {count} items: {problem['detail']}", problem["status"])
             elif name == "end" and request.parse(data)["items"] == count:
+                # The stream is whole in any case. Reading the end of its response only frees the connection for other requests.
+                with contextlib.suppress(OSError, http.client.HTTPException):
+                    response.read()
                 return
 
     raise request.error(f"the stream was cut after {count} items")
@@ -681,8 +692,8 @@ class _Pipes:
                 unwritten = unwritten[written:]
 
     def _read(self) -> bytes:
-        # These turn threads into greenlets, which a blocking read would all stop. Their `select` lets the others run.
-        if "gevent" in sys.modules or "eventlet" in sys.modules:
+        # A blocking read would stop all greenlets. The `select` of their library lets the others run.
+        if _has_greenlets():
             select.select([self._tasks], [], [])
         return os.read(self._tasks, 1 << 16)
 
@@ -722,7 +733,7 @@ class _Request:
             raise failure("DCHAN_URL must have the form http://HOST:PORT or https://HOST:PORT, without a user or a query")
 
         self._origin = address[1]
-        self._url = f"{self._origin}{_quote(address[2] or '', safe='/%')}{path}?{_query(options)}"
+        self._path = f"{_quote(address[2] or '', safe='/%')}{path}?{_query(options)}"
         # A lone surrogate becomes an escape of JSON, for which the node has an error.
         self._body = _JSON.encode(value).encode(errors="backslashreplace")
         self.headers = {"Content-Type": "application/json"}
@@ -734,21 +745,17 @@ class _Request:
     @contextlib.contextmanager
     def send(self, timeout: float) -> Iterator[http.client.HTTPResponse]:
         """Gives a response with a status of success. The timeout is for its headers."""
-        request = urllib.request.Request(self._url, self._body, {"Authorization": f"Bearer {self._token}", **self.headers})
+        headers = {"Authorization": f"Bearer {self._token}", "User-Agent": "dchan.py", **self.headers}
         try:
-            with _opener().open(request, timeout=timeout) as response:
+            with _Connection.to(self._origin).post(self._path, self._body, headers, timeout) as response:
                 if response.status >= 300:
                     problem = self._explain(response.status, response.read().decode(errors="replace").strip())
                     raise self.error(f"status {response.status}: {problem}", response.status)
-
-                # urllib has no public way to another timeout for the body.
-                response.fp.raw._sock.settimeout(min(timeout, _SILENCE))
                 yield response
         except (OSError, http.client.HTTPException) as cause:
             error = self.error(f"no whole response from {self._origin}: {cause}")
             # Only this cause decides anything. Others may quote a response, and so the token.
-            reason = getattr(cause, "reason", None)
-            raise error from (reason if isinstance(reason, ssl.SSLCertVerificationError) else None)
+            raise error from (cause if isinstance(cause, ssl.SSLCertVerificationError) else None)
 
     def parse(self, text: bytes) -> Any:
         try:
@@ -773,18 +780,143 @@ class _Request:
         return "the service does not stream: use call()" if "Accept" in self.headers else "the service streams: use stream()"
 
 
-class _AnyStatus(urllib.request.HTTPErrorProcessor):
-    """Returns each response as it is. To follow a redirect, urllib would drop the body and pass the token on."""
+class _Connection:
+    """A connection to a node, which serves one request at a time and is kept for the next. urllib would close it."""
 
-    def http_response(self, request: urllib.request.Request, response: http.client.HTTPResponse) -> http.client.HTTPResponse:
-        return response
+    # A deque needs no lock, which a fork could leave held.
+    _idle: ClassVar[collections.deque["_Connection"]] = collections.deque()
 
-    https_response = http_response
+    def __init__(self, origin: str) -> None:
+        self._origin = origin
+        self._process = os.getpid()
+        self._thread = _thread_of_greenlets()
+        self._idle_since = 0.0
+        self._socket: socket.socket | None = None
+        # What a proxy needs with each request that it forwards.
+        self._prefix = ""
+        self._proxy_headers: dict[str, str] = {}
+
+        scheme, _, host = origin.partition("://")
+        scheme = scheme.lower()
+        proxy = urllib.request.getproxies().get(scheme)
+        if not proxy or urllib.request.proxy_bypass(host):
+            self._http = _http_client(scheme, host)
+            return
+
+        proxy_scheme, proxy_host, credentials = _parse_proxy(proxy)
+        if scheme == "https":
+            self._http = _http_client(scheme, proxy_host)
+            self._http.set_tunnel(host, headers=credentials)
+        else:
+            self._http = _http_client(proxy_scheme, proxy_host)
+            self._prefix = f"http://{host}"
+            self._proxy_headers = credentials
+
+    @classmethod
+    def to(cls, origin: str) -> "_Connection":
+        """Returns a kept connection that no other request has, or else a new one."""
+        while connection := cls._take_idle():
+            if connection._origin == origin and connection._is_usable():
+                return connection
+            connection._close()
+        return cls(origin)
+
+    @classmethod
+    def close_idle(cls) -> None:
+        while connection := cls._take_idle():
+            connection._close()
+
+    @contextlib.contextmanager
+    def post(self, path: str, body: bytes, headers: dict[str, str], timeout: float) -> Iterator[http.client.HTTPResponse]:
+        """Sends a request once, and gives its response. The connection is kept if that is read to its end without an error."""
+        is_reusable = False
+        try:
+            if self._socket is None:
+                self._http.timeout = timeout
+                self._http.connect()
+                # http.client forgets its socket if a response is the last one.
+                self._socket = self._http.sock
+            self._socket.settimeout(timeout)
+            self._http.request("POST", self._prefix + path, body, headers | self._proxy_headers)
+
+            with self._http.getresponse() as response:
+                self._socket.settimeout(min(timeout, _SILENCE))
+                yield response
+                is_reusable = response.isclosed() and self._http.sock is not None
+        finally:
+            if is_reusable and len(self._idle) < _MAX_IDLE:
+                self._idle_since = time.monotonic()
+                self._idle.append(self)
+            else:
+                self._close()
+
+    @classmethod
+    def _take_idle(cls) -> "_Connection | None":
+        try:
+            return cls._idle.popleft()
+        except IndexError:
+            return None
+
+    def _is_usable(self) -> bool:
+        # A forked child would read the responses of its parent. uWSGI forks without running Python's hooks, so this compares.
+        is_ours = self._process == os.getpid() and self._thread == _thread_of_greenlets()
+        if not is_ours or time.monotonic() - self._idle_since > _KEEP_ALIVE:
+            return False
+
+        # A server says nothing between requests, unless it closes the connection.
+        try:
+            self._http.sock.settimeout(0)
+            self._http.sock.recv(1)
+        except OSError as error:
+            return isinstance(error, (BlockingIOError, TimeoutError, ssl.SSLWantReadError))
+        return False
+
+    def _close(self) -> None:
+        # The copy of a forked child would keep the connection open, so that a stream would not be cancelled.
+        if self._http.sock and self._process == os.getpid():
+            # This fails if the connection is broken already.
+            with contextlib.suppress(OSError):
+                self._http.sock.shutdown(socket.SHUT_RDWR)
+        self._http.close()
 
 
-@functools.cache
-def _opener() -> urllib.request.OpenerDirector:
-    return urllib.request.build_opener(_AnyStatus)
+atexit.register(_Connection.close_idle)
+
+
+def _has_greenlets() -> bool:
+    return "gevent" in sys.modules or "eventlet" in sys.modules
+
+
+def _thread_of_greenlets() -> int | None:
+    """Returns the thread of the system if sockets are tied to it, as those of greenlets are."""
+    return threading.get_native_id() if _has_greenlets() else None
+
+
+def _parse_proxy(proxy: str) -> tuple[str, str, dict[str, str]]:
+    """Returns the scheme and the host of a value such as that of `https_proxy`, and the header for its credentials."""
+    scheme, _, rest = proxy.rpartition("://")
+    credentials, _, address = rest.rpartition("@")
+
+    headers = {}
+    if credentials:
+        headers["Proxy-Authorization"] = f"Basic {base64.b64encode(urllib.parse.unquote_to_bytes(credentials)).decode()}"
+    return scheme.lower(), address.partition("/")[0], headers
+
+
+def _http_client(scheme: str, host: str) -> http.client.HTTPConnection:
+    if scheme != "https":
+        return http.client.HTTPConnection(host)
+
+    paths = ssl.get_default_verify_paths()
+    changed = os.stat(paths.cafile).st_mtime_ns if paths.cafile else None
+    return http.client.HTTPSConnection(host, context=_tls_context(paths, changed))
+
+
+@functools.lru_cache(maxsize=1)
+def _tls_context(_paths: ssl.DefaultVerifyPaths, _changed: int | None) -> ssl.SSLContext:
+    """Reads the trusted CAs, which costs many handshakes. The arguments only have them read again after a change."""
+    # Programs replace this function to choose the CAs of the standard library's clients (PEP 476).
+    return ssl._create_default_https_context()
 
 
 def _repeatable_request(path: str, value: object, key: str | None, options: dict[str, object]) -> _Request:
@@ -857,7 +989,7 @@ def _quote(name: str, safe: str = "") -> str:
 
 
 def _header_value(key: object) -> str:
-    """Returns a character for each byte of the key in UTF-8, because urllib sends headers as Latin-1."""
+    """Returns a character for each byte of the key in UTF-8, because http.client sends headers as Latin-1."""
     if isinstance(key, (str, int, uuid.UUID)):
         key = str(key).encode(errors="surrogateescape")
     if not isinstance(key, bytes):
