@@ -9,12 +9,13 @@
 // the HTTP API of a node.
 
 import { randomUUID } from "node:crypto";
-import { once } from "node:events";
 import { closeSync, constants, fstatSync, openSync } from "node:fs";
 import http from "node:http";
 import https from "node:https";
 import { Socket } from "node:net";
+import { finished } from "node:stream";
 import { setImmediate as nextTurn, setTimeout as sleep } from "node:timers/promises";
+import { urlToHttpOptions } from "node:url";
 import { inspect, types } from "node:util";
 import { isMainThread } from "node:worker_threads";
 
@@ -29,6 +30,10 @@ const SILENCE = 45;
 const MAX_LINE = (64 << 20) - 4;
 // A longer reason for a failure is cut, in characters.
 const MAX_REASON = 1 << 16;
+// An integer of JSON with at least 16 digits. V8 finds the repeated `\d` ten times as fast as `\d{15}`.
+const LONG_INTEGER = new RegExp(String.raw`(?<![^\s:,[])-?[1-9]${"\\d".repeat(15)}\d*(?=\s*(?:[,\]}]|$))`, "g");
+// JSON.stringify writes these as {}, and so loses their content.
+const OPAQUE_TYPES = [Map, Set, Promise, ArrayBuffer, Iterator];
 
 /**
  * A job or, under `dchan serve`, a call.
@@ -108,19 +113,22 @@ export async function work(handler) {
   const writeLine = await takeStdout();
 
   const running = new Map();
-  for await (const line of linesOf(tasks.setEncoding("utf8"))) {
-    const task = parse(line);
-    if (!("job" in task)) {
-      running.get(task.id)?.notify(task);
-      continue;
-    }
+  const lines = new LineSplitter();
+  for await (const chunk of tasks.setEncoding("utf8")) {
+    for (const line of lines.add(chunk)) {
+      const task = parse(line);
+      if (!("job" in task)) {
+        running.get(task.id)?.notify(task);
+        continue;
+      }
 
-    const attempt = new Attempt(task, writeLine);
-    running.set(task.id, attempt);
-    attempt.run(handler).then((answer) => {
-      running.delete(task.id);
-      writeLine(answer);
-    });
+      const attempt = new Attempt(task, writeLine);
+      running.set(task.id, attempt);
+      attempt.run(handler).then((answer) => {
+        running.delete(task.id);
+        writeLine(answer);
+      });
+    }
   }
 
   // No more credit can come, so a stream would wait for ever.
@@ -212,20 +220,29 @@ export async function* stream(service, value, { signal, ...options } = {}) {
   const timeout = secondsOf(options.within ?? "10s") + secondsOf(options.itemWithin ?? "1h") + TIMEOUT;
 
   let count = 0;
-  for await (const { name, data } of eventsOf(request.send(timeout, signal))) {
-    signal?.throwIfAborted();
-    if (name === "message") {
-      count += 1;
-      yield request.parse(data);
-    } else if (name === "error") {
-      const problem = request.parse(data);
-      throw request.error(`the stream has failed after ${count} items: ${problem.detail}`, problem.status);
-    } else if (name === "end" && request.parse(data).items === count) {
-      return;
+  let isWhole = false;
+  const events = new EventSplitter();
+  try {
+    // The response is read beyond its last event, because only then is its connection kept.
+    for await (const chunk of request.chunks(timeout, signal)) {
+      for (const { name, data } of events.add(chunk)) {
+        signal?.throwIfAborted();
+        if (name === "message") {
+          count += 1;
+          yield request.parse(data);
+        } else if (name === "error") {
+          const problem = request.parse(data);
+          throw request.error(`the stream has failed after ${count} items: ${problem.detail}`, problem.status);
+        } else if (name === "end") {
+          isWhole = request.parse(data).items === count;
+        }
+      }
     }
+  } catch (error) {
+    if (!isWhole) throw error;
   }
 
-  throw request.error(`the stream was cut after ${count} items`);
+  if (!isWhole) throw request.error(`the stream was cut after ${count} items`);
 }
 
 // Running handlers
@@ -429,18 +446,25 @@ function checkSize(line) {
 
 // Using the HTTP API
 
-// A POST to the HTTP API. It throws errors of the class `Failure`, and none of them has the token.
-class ApiRequest {
-  headers = { "Content-Type": "application/json" };
-  #Failure;
-  #token;
-  #url;
-  #body;
+// The address and the token of the API, from the environment.
+class Endpoint {
+  static #last;
+  #variables;
 
-  constructor(Failure, path, value, options) {
+  // Checks the variables only if they have changed.
+  static current(Failure) {
+    const { DCHAN_URL: base, DCHAN_PUSH_TOKEN: token } = process.env;
+    const last = Endpoint.#last;
+    if (last && last.#variables.base === base && last.#variables.token === token) return last;
+
+    Endpoint.#last = new Endpoint(Failure, { base, token });
+    return Endpoint.#last;
+  }
+
+  constructor(Failure, variables) {
     // The file of a secret often ends with a newline.
-    const base = process.env.DCHAN_URL?.trim();
-    const token = process.env.DCHAN_PUSH_TOKEN?.trim();
+    const base = variables.base?.trim();
+    const token = variables.token?.trim();
 
     // These errors do not quote the variables, which may have been swapped.
     if (!base || !token) {
@@ -452,9 +476,40 @@ class ApiRequest {
       throw new Failure("DCHAN_URL must have the form http://HOST:PORT or https://HOST:PORT, without a user or a query");
     }
 
+    this.#variables = variables;
+    this.token = token;
+    this.origin = new URL(base).origin;
+    this.url = urlToHttpOptions(new URL(base));
+  }
+
+  // Node's global agent keeps the connection for the next request. `fetch` would not wait for more than five minutes.
+  post(path, headers, signal) {
+    const { protocol, hostname, port, pathname } = this.url;
+    const client = protocol === "https:" ? https : http;
+    return client.request({
+      method: "POST",
+      hostname,
+      port,
+      path: pathname.replace(/\/+$/, "") + path,
+      headers: { "Authorization": `Bearer ${this.token}`, ...headers },
+      signal,
+    });
+  }
+}
+
+// A POST to the HTTP API. It throws errors of the class `Failure`, and none of them has the token.
+class ApiRequest {
+  headers = { "Content-Type": "application/json" };
+  parameters = new URLSearchParams();
+  #Failure;
+  #endpoint;
+  #path;
+  #body;
+
+  constructor(Failure, path, value, options) {
     this.#Failure = Failure;
-    this.#token = token;
-    this.#url = new URL(base.replace(/\/+$/, "") + path);
+    this.#endpoint = Endpoint.current(Failure);
+    this.#path = path;
     this.#body = Buffer.from(stringify(value) ?? "");
 
     for (const [name, option] of Object.entries(options)) {
@@ -463,54 +518,36 @@ class ApiRequest {
     }
   }
 
-  get parameters() {
-    return this.#url.searchParams;
-  }
-
+  // Returns the value of a response with a status of success. The timeout is for its beginning, in seconds.
   async reply(timeout, signal) {
-    const chunks = await Array.fromAsync(this.send(timeout, signal));
-    return this.parse(chunks.join(""));
+    const exchange = this.#send(timeout, signal);
+    try {
+      const response = await this.#succeeds(exchange);
+      const text = await exchange.textOf(response);
+      // An abort discards what has not been read.
+      signal?.throwIfAborted();
+      return this.parse(text);
+    } catch (cause) {
+      throw this.#errorFor(cause, exchange, signal);
+    } finally {
+      exchange.stopTimer();
+    }
   }
 
-  // Yields the text of a response with a status of success. The timeout is for its beginning, in seconds.
-  async *send(timeout, signal) {
-    // `fetch` would not wait for more than five minutes.
-    const client = this.#url.protocol === "https:" ? https : http;
-    const headers = { "Authorization": `Bearer ${this.#token}`, ...this.headers };
-    const request = client.request(this.#url, { method: "POST", headers, signal });
-    // An error during the response also ends the reading of its body, and is reported from there.
-    request.on("error", () => {});
-
-    let hasTimedOut = false;
-    function giveUp() {
-      hasTimedOut = true;
-      request.destroy();
-    }
-
-    let timer = setTimeout(giveUp, timeout * 1000);
+  // Like `reply`, but yields the text as it arrives.
+  async *chunks(timeout, signal) {
+    const exchange = this.#send(timeout, signal);
     try {
-      const [response] = await once(request.end(this.#body), "response");
-      response.setEncoding("utf8");
-      if (response.statusCode >= 300) {
-        const problem = this.#explain(response.statusCode, (await response.toArray()).join("").trim());
-        throw this.error(`status ${response.statusCode}: ${problem}`, response.statusCode);
-      }
-
-      for await (const chunk of response) {
+      for await (const chunk of await this.#succeeds(exchange)) {
         // The time that the reader takes does not count.
-        clearTimeout(timer);
+        exchange.stopTimer();
         yield chunk;
-        timer = setTimeout(giveUp, Math.min(timeout, SILENCE) * 1000);
+        exchange.expectMore();
       }
     } catch (cause) {
-      signal?.throwIfAborted();
-      if (cause instanceof RequestError) throw cause;
-
-      // The cause is left out, because it may quote a response, and so the token.
-      const reason = hasTimedOut ? "timed out" : cause.message || cause.code;
-      throw this.error(`no whole response from ${this.#url.origin}: ${reason}`);
+      throw this.#errorFor(cause, exchange, signal);
     } finally {
-      clearTimeout(timer);
+      exchange.stopTimer();
     }
   }
 
@@ -518,13 +555,36 @@ class ApiRequest {
     try {
       return parse(text);
     } catch {
-      throw this.error(`the response from ${this.#url.origin} is not JSON: is that a node of dchan?`, 200);
+      throw this.error(`the response from ${this.#endpoint.origin} is not JSON: is that a node of dchan?`, 200);
     }
   }
 
   error(message, status) {
     // The error page of a proxy may repeat the request.
-    return new this.#Failure(message.replaceAll(this.#token, "[token]"), { status });
+    return new this.#Failure(message.replaceAll(this.#endpoint.token, "[token]"), { status });
+  }
+
+  #send(timeout, signal) {
+    const query = this.parameters.size > 0 ? `?${this.parameters}` : "";
+    return new Exchange(this.#endpoint.post(this.#path + query, this.headers, signal), this.#body, timeout);
+  }
+
+  // Returns the response, if it has a status of success.
+  async #succeeds(exchange) {
+    const response = await exchange.response;
+    if (response.statusCode < 300) return response;
+
+    const problem = this.#explain(response.statusCode, (await exchange.textOf(response)).trim());
+    throw this.error(`status ${response.statusCode}: ${problem}`, response.statusCode);
+  }
+
+  #errorFor(cause, exchange, signal) {
+    if (signal?.aborted) return signal.reason;
+    if (cause instanceof RequestError) return cause;
+
+    // The cause is left out, because it may quote a response, and so the token.
+    const reason = exchange.hasTimedOut ? "timed out" : cause.message || cause.code;
+    return this.error(`no whole response from ${this.#endpoint.origin}: ${reason}`);
   }
 
   // Returns the `detail` of a node's problem, or else the body, which may be from a proxy.
@@ -539,6 +599,55 @@ class ApiRequest {
     // The node's advice is about a header, which the program does not see.
     if (status !== 406) return detail ?? body;
     return "Accept" in this.headers ? "the service does not stream: use call()" : "the service streams: use stream()";
+  }
+}
+
+// One attempt of a request, with its timeouts. It listens to events, because iterators would cost as much as all the rest.
+class Exchange {
+  hasTimedOut = false;
+  #request;
+  #timeout;
+  #timer;
+
+  constructor(request, body, timeout) {
+    this.#request = request;
+    this.#timeout = timeout;
+    this.#startTimer(timeout);
+
+    this.response = new Promise((resolve, reject) => {
+      // An error during the response also ends the reading of its body, and is reported from there.
+      request.on("error", reject);
+      request.on("response", (response) => resolve(response.setEncoding("utf8")));
+      request.end(body);
+    });
+  }
+
+  // Reads the whole body of the response.
+  textOf(response) {
+    return new Promise((resolve, reject) => {
+      let text = "";
+      response.on("data", (chunk) => {
+        text += chunk;
+        if (!response.complete) this.expectMore();
+      });
+      finished(response, (error) => (error ? reject(error) : resolve(text)));
+    });
+  }
+
+  expectMore() {
+    this.stopTimer();
+    this.#startTimer(Math.min(this.#timeout, SILENCE));
+  }
+
+  stopTimer() {
+    clearTimeout(this.#timer);
+  }
+
+  #startTimer(seconds) {
+    this.#timer = setTimeout(() => {
+      this.hasTimedOut = true;
+      this.#request.destroy();
+    }, seconds * 1000);
   }
 }
 
@@ -575,18 +684,25 @@ function mayPass(error) {
   return error.status === undefined || error.status >= 500 || [408, 429].includes(error.status);
 }
 
-// Yields the name and the data of each server-sent event. An event that is cut off lacks its empty line.
-async function* eventsOf(chunks) {
-  let event = { name: "message", data: "" };
-  for await (const line of linesOf(chunks)) {
-    if (line.startsWith("event:")) {
-      event.name = line.slice("event:".length).trim();
-    } else if (line.startsWith("data:")) {
-      event.data += line.slice("data:".length);
-    } else if (line === "" || line === "\r") {
-      if (event.data) yield event;
-      event = { name: "message", data: "" };
+// Splits a text into server-sent events. An event that is cut off lacks its empty line.
+class EventSplitter {
+  #lines = new LineSplitter();
+  #event = { name: "message", data: "" };
+
+  // Returns the events that this part of the text completes.
+  add(chunk) {
+    const events = [];
+    for (const line of this.#lines.add(chunk)) {
+      if (line.startsWith("event:")) {
+        this.#event.name = line.slice("event:".length).trim();
+      } else if (line.startsWith("data:")) {
+        this.#event.data += line.slice("data:".length);
+      } else if (line === "" || line === "\r") {
+        if (this.#event.data) events.push(this.#event);
+        this.#event = { name: "message", data: "" };
+      }
     }
+    return events;
   }
 }
 
@@ -622,37 +738,54 @@ function isSet(option) {
 
 // Reading and writing JSON
 
-// JSON.stringify writes a collection or a promise as {}, and so loses its content. This refuses them.
+// Refuses a value whose content JSON.stringify would lose.
 function stringify(value) {
   const text = JSON.stringify(value);
-  // A replacer is slow.
-  if (!text?.includes("{}")) return text;
+  if (text?.includes("{}")) checkContent(value, "");
+  return text;
+}
 
-  return JSON.stringify(value, (_key, part) => {
-    const isLost = [Map, Set, Promise, ArrayBuffer, Iterator].some((type) => part instanceof type);
-    if (isLost) throw new TypeError(`JSON cannot hold a ${part[Symbol.toStringTag]}: expected a plain object or an array`);
-    return part;
-  });
+// Visits what JSON.stringify has visited. A replacer could do that too, but would take five times as long.
+function checkContent(value, key) {
+  if (typeof value !== "object" || value === null) return;
+
+  const part = typeof value.toJSON === "function" ? value.toJSON(String(key)) : value;
+  if (Array.isArray(part)) return part.forEach(checkContent);
+  if (typeof part !== "object" || part === null) return;
+
+  if (part.constructor !== Object && OPAQUE_TYPES.some((type) => part instanceof type)) {
+    throw new TypeError(`JSON cannot hold a ${part[Symbol.toStringTag]}: expected a plain object or an array`);
+  }
+  for (const name of Object.keys(part)) checkContent(part[name], name);
 }
 
 // `readline` would also end a line at U+2028, which a string of JSON may contain.
-async function* linesOf(chunks) {
-  let unfinished = "";
-  for await (const chunk of chunks) {
+class LineSplitter {
+  #unfinished = "";
+
+  // Returns the lines that this part of the text completes.
+  add(chunk) {
     const lines = chunk.split("\n");
-    lines[0] = unfinished + lines[0];
-    unfinished = lines.pop();
-    yield* lines;
+    lines[0] = this.#unfinished + lines[0];
+    this.#unfinished = lines.pop();
+    return lines;
   }
 }
 
-// JSON.parse rounds integers above 2^53, such as 64-bit ids. This turns them into strings.
+// JSON.parse rounds integers above 2^53, such as 64-bit ids. This puts them in quotes first, because a reviver is slow.
 function parse(text) {
-  // A reviver is slow, and such an integer has at least 16 digits. The digits of an id are within a string.
-  if (!/(?:^|[\s:,[-])\d{16}/.test(text)) return JSON.parse(text);
+  let position = 0;
+  let isInString = false;
 
-  return JSON.parse(text, (_key, value, { source }) => {
-    const isRounded = typeof value === "number" && !Number.isSafeInteger(value) && /^-?\d+$/.test(source);
-    return isRounded ? source : value;
-  });
+  function quoteIfRounded(digits, start) {
+    if (Number.isSafeInteger(Number(digits))) return digits;
+
+    for (; position < start; position++) {
+      if (text[position] === "\\") position++;
+      else if (text[position] === '"') isInString = !isInString;
+    }
+    return isInString ? digits : `"${digits}"`;
+  }
+
+  return JSON.parse(text.replace(LONG_INTEGER, quoteIfRounded));
 }
