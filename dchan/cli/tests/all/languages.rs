@@ -1,6 +1,7 @@
 //! The programs of the page on other languages, and values that pass between them and Rust.
 
 mod clients;
+mod connections;
 mod streams;
 mod workers;
 
@@ -56,6 +57,16 @@ fn is_missing(program: &str) -> bool {
         not_tested(&format!("there is no program `{program}`"));
     }
     !runs
+}
+
+/// Returns whether Python cannot import gevent, and says so.
+fn lacks_gevent() -> bool {
+    let import = Command::new(PYTHON.interpreter).args(["-c", "import gevent"]).output();
+    let has_it = import.is_ok_and(|it| it.status.success());
+    if !has_it {
+        not_tested("Python has no package `gevent`");
+    }
+    !has_it
 }
 
 /// A language that has a file to copy.

@@ -41,6 +41,10 @@ await work(async (job) => {
       return await once(new Worker(import.meta.filename), "exit");
     case "half":
       throw new Refuse("half \ud83d");
+    case "converted":
+      return [{}, Object.assign(new Set([1]), { toJSON: () => [1] })];
+    case "hidden":
+      return [{ toJSON: () => ({ lines: [new Map([[1, 2]])] }) }];
     case "push":
       for (let times = 0; times < 2; times++) {
         await push("a/b", "mail", { key: job.idempotencyKey, expiresAfter: "1h", header: ["to=ann", "cc=bob"] });

@@ -7,10 +7,9 @@ use std::{
     thread,
 };
 
-use dchan_test_support::not_tested;
 use serde_json::{Value, json};
 
-use super::{Language, NODE, PYTHON};
+use super::{Language, NODE, PYTHON, lacks_gevent};
 use crate::process::{Cluster, PATIENCE, Process, until};
 
 /// A program with pipes as its stdin and stdout.
@@ -147,6 +146,32 @@ fn a_text_with_millions_of_escapes_arrives_beside_a_long_integer() {
 }
 
 #[test]
+fn node_turns_only_the_integers_that_it_would_round_into_strings() {
+    let Some(mut program) = Program::start(NODE, "handlers", "") else {
+        return;
+    };
+
+    let safe = (1_u64 << 53) - 1;
+    let texts = json!(["\\", format!("\", {}, \\", u64::MAX), format!("[{}]", i64::MIN)]);
+    program.call("a", json!([texts, safe, safe + 1, {"ü\"": i64::MIN}, 1e300, texts]));
+
+    let expected =
+        json!([texts, safe, (safe + 1).to_string(), {"ü\"": i64::MIN.to_string()}, 1e300, texts]);
+    assert_eq!(program.read()["answer"][0], expected);
+}
+
+#[test]
+fn node_refuses_a_collection_only_if_json_would_lose_it() {
+    let Some(mut program) = Program::start(NODE, "handlers", "") else {
+        return;
+    };
+
+    program.answers("converted", json!([{}, [1]]));
+    program.call("a", "hidden");
+    program.ends("a", "fail", "JSON cannot hold a Map");
+}
+
+#[test]
 fn a_reason_with_half_a_character_is_valid_json() {
     for mut program in Program::each("handlers", "") {
         program.call("a", "half");
@@ -192,9 +217,7 @@ fn a_coroutine_that_ignores_its_cancellation_is_interrupted() {
 
 #[test]
 fn a_worker_runs_under_gevent() {
-    let import = Command::new(PYTHON.interpreter).args(["-c", "import gevent"]).output();
-    if !import.is_ok_and(|it| it.status.success()) {
-        not_tested("Python has no package `gevent`");
+    if lacks_gevent() {
         return;
     }
 
