@@ -607,7 +607,7 @@ class _EventLoop:
         self._is_active = True
 
     def start(self, coroutine: Coroutine[Any, Any, None]) -> None:
-        asyncio.run_coroutine_threadsafe(coroutine, self._loop)
+        self._loop.call_soon_threadsafe(self._loop.create_task, coroutine)
 
     def add_thread(self) -> None:
         """Has another thread take the loop over for good, as soon as the main one does not run it."""
