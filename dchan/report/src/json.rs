@@ -9,7 +9,7 @@ mod value;
 use std::fmt::Write;
 
 use bytes::Bytes;
-use dchan_core::internal::{TextForm, escape, escape_json};
+use dchan_core::internal::{TextForm, escape, is_invisible};
 use serde::de::{DeserializeSeed, Deserializer, Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
 
 pub use self::{
@@ -240,19 +240,65 @@ pub struct JsonText<'a>(pub &'a str);
 
 impl std::fmt::Display for JsonText<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        // Most texts need no escape, and then no allocation either.
-        let is_plain = |byte| matches!(byte, b' '..=b'~') && !matches!(byte, b'"' | b'\\');
-
         f.write_char('"')?;
-        if self.0.bytes().all(is_plain) {
-            f.write_str(self.0)?;
-        } else {
-            for piece in pieces(self.0) {
-                let json = escape_json(serde_json::to_string(piece).map_err(|_| std::fmt::Error)?);
-                f.write_str(&json[1..json.len() - 1])?;
+
+        // What needs no escape is written in long runs. The current one begins at `written`.
+        let text = self.0;
+        let mut written = 0;
+        let mut at = plain_len(text.as_bytes());
+        while let Some(char) = text[at..].chars().next() {
+            let next = at + char.len_utf8();
+            if char.is_ascii() || is_invisible(char) {
+                f.write_str(&text[written..at])?;
+                write_escape(char, f)?;
+                written = next;
             }
+            at = next + plain_len(&text.as_bytes()[next..]);
         }
+
+        f.write_str(&text[written..])?;
         f.write_char('"')
+    }
+}
+
+/// Returns how many bytes at the start of a text are [plain](is_plain).
+fn plain_len(text: &[u8]) -> usize {
+    const BLOCK_LEN: usize = 16;
+
+    let mut len = 0;
+    // In Japanese or Arabic, few characters are followed by a plain one.
+    if text.first().is_some_and(|byte| is_plain(*byte)) {
+        for block in text.as_chunks::<BLOCK_LEN>().0 {
+            // Without an early exit, the compiler checks the whole block with a few vector instructions.
+            if !block.iter().fold(true, |all, byte| all & is_plain(*byte)) {
+                break;
+            }
+            len += BLOCK_LEN;
+        }
+    }
+    len + text[len..].iter().take_while(|byte| is_plain(**byte)).count()
+}
+
+/// Returns `false` for each byte with which a character that needs an escape can begin.
+fn is_plain(byte: u8) -> bool {
+    let is_escaped_ascii = (byte < b' ') | (byte == b'"') | (byte == b'\\') | (byte == 0x7f);
+    let may_begin_invisible =
+        (byte == 0xc2) | (byte == 0xd8) | matches!(byte, 0xe1..=0xe3) | (byte == 0xef);
+    !(is_escaped_ascii | may_begin_invisible)
+}
+
+/// Writes a character as `serde_json` would escape it.
+fn write_escape(char: char, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+    match char {
+        '"' => f.write_str(r#"\""#),
+        '\\' => f.write_str(r"\\"),
+        '\n' => f.write_str(r"\n"),
+        '\r' => f.write_str(r"\r"),
+        '\t' => f.write_str(r"\t"),
+        '\u{8}' => f.write_str(r"\b"),
+        '\u{c}' => f.write_str(r"\f"),
+        // No invisible character needs more than four digits.
+        _ => write!(f, "\\u{:04x}", u32::from(char)),
     }
 }
 
@@ -271,6 +317,7 @@ fn pieces(mut text: &str) -> impl Iterator<Item = &str> {
 mod tests {
     use std::collections::BTreeMap;
 
+    use dchan_core::internal::escape_json;
     use serde::Serialize;
 
     use super::*;
@@ -312,6 +359,26 @@ mod tests {
         let expected = r#""\u001b[2J\u007f\u009b\u202e\ufeff\u0000 it's""#;
         assert_eq!(json, expected);
         assert_eq!(serde_json::from_str::<String>(&json).unwrap(), text);
+    }
+
+    #[test]
+    fn no_invisible_character_passes_for_plain() {
+        for char in ('\0'..=char::MAX).filter(|char| is_invisible(*char)) {
+            assert_eq!(plain_len(char.to_string().as_bytes()), 0, "{char:?}");
+        }
+    }
+
+    #[test]
+    fn each_character_is_escaped_as_in_all_other_json() {
+        // The plain runs between them have each length up to that of two blocks.
+        let mut text = String::new();
+        for (number, char) in ('\0'..='\u{10100}').enumerate() {
+            text.push(char);
+            text.push_str(&"x".repeat(number % 33));
+        }
+
+        let expected = escape_json(serde_json::to_string(&text).unwrap());
+        assert!(JsonText(&text).to_string() == expected);
     }
 
     #[test]
