@@ -69,7 +69,7 @@ impl PushTarget for Publisher {
     type Outcome = Published;
 
     fn push(&mut self, message: Bytes, id: Option<JobId>) -> Result<Pushing<Published>, String> {
-        let event = payload_of(message, &self.args.input)?;
+        let event = payload_of(message, &self.args.input, MAX_EVENT_LEN as u64)?;
         let publish = self.publish(event, id);
         Ok(async move { publish.await.map_err(NotPushed::from) }.boxed())
     }

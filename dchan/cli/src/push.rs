@@ -15,7 +15,7 @@ use crate::{
     input::describe_excess,
     log::TARGET,
     node::{give_up_when_cut_off, shut_down, start_with_http},
-    payload::Payload,
+    payload::{MESSAGE_LIMIT, Payload},
     push_input::{PushInput, payload_of},
     push_session::{Counted, NotPushed, PushSession, PushTarget, Pushing},
     stderr,
@@ -116,7 +116,7 @@ impl PushTarget for Pusher {
 
     fn push(&mut self, message: Bytes, id: Option<JobId>) -> Result<Pushing<Answered>, String> {
         let shares_key = self.differs_from_first_keyed(&message);
-        let job = payload_of(message, &self.args.input)?;
+        let job = payload_of(message, &self.args.input, *MESSAGE_LIMIT)?;
         let push = self.push_with_options(job, id);
 
         let pushing = async move {

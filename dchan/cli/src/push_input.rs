@@ -16,15 +16,16 @@ use crate::{
     payload::Payload,
 };
 
-/// Converts a message of the input into a job or an event. An error follows the name of the message.
-pub(crate) fn payload_of(message: Bytes, args: &InputArgs) -> Result<Payload, String> {
+/// Converts a message of the input into a job or an event. JSON is read up to `limit` encoded bytes. An error follows the name
+/// of the message.
+pub(crate) fn payload_of(message: Bytes, args: &InputArgs, limit: u64) -> Result<Payload, String> {
     // A worker would get the line in place of the job that it describes. A file is meant as content, whatever it holds.
     if args.files.is_empty() && job_line::is_exported_job(&message) {
         return Err(
             "is an exported job: `dchan push NAME --import` adds those, and --file takes any content as it is".into()
         );
     }
-    Payload::read(message, args.json, None)
+    Payload::read_within(message, args.json, None, limit)
 }
 
 /// An input that stays unread until it is needed, so that a command that fails to start consumes none of it.

@@ -4,6 +4,7 @@ mod answer;
 mod numbers;
 mod text;
 mod text_forms;
+mod tokens;
 mod value;
 
 use std::fmt::Write;

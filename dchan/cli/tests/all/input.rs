@@ -177,6 +177,18 @@ fn an_endless_input_is_refused_when_it_passes_the_limit() {
 }
 
 #[test]
+fn json_is_refused_as_soon_as_its_encoding_is_too_long_for_an_event() {
+    let cluster = Cluster::start_with_data();
+    // White space does not count, and the mistake at the end of the second line is not reached.
+    let padded = format!("[{}1]", " ".repeat(300_000));
+    let long = format!("[{}oops]", "0.5,".repeat(30_000));
+
+    let said = run(&cluster, &["publish", "t", "--json"], format!("{padded}\n{long}\n2\n"), 1);
+    assert!(said.contains("line 2 is too long: expected at most 262144 bytes"), "{said}");
+    assert!(said.contains("published=2 "), "{said}");
+}
+
+#[test]
 fn a_tilde_is_the_home_directory_and_is_refused_if_that_path_exists() {
     let cluster = Cluster::start();
     let cwd = tempfile::tempdir().unwrap();

@@ -1,22 +1,24 @@
 //! Parses JSON that a user has given, and sends it as a message that receivers can read as their own types.
 
+use bytes::Bytes;
 use serde::{
     Serialize, Serializer,
     ser::{Error, SerializeSeq},
 };
 use serde_json::Value;
 
-use super::check_integers;
+use super::{
+    check_integers,
+    tokens::{TokenReader, TokenWriter},
+};
 use crate::bom::without_bom;
 
 /// A JSON value as a message. A receiver can read it as any type that `serde_json` could read it as.
-#[derive(Clone, Debug, PartialEq)]
-pub struct Json(Value);
-
-impl From<Value> for Json {
-    fn from(value: Value) -> Self {
-        Self(value)
-    }
+///
+/// Keys are sorted, and the last of equal keys wins. It takes as much memory as the encoded message, and clones share that.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Json {
+    tokens: Bytes,
 }
 
 impl Json {
@@ -24,39 +26,37 @@ impl Json {
     ///
     /// An error says what is wrong, in words that follow the name of the message, such as `line 3`.
     pub fn read(message: &[u8]) -> Result<Self, String> {
+        Self::read_within(message, u64::MAX)
+    }
+
+    /// Like [`read`](Self::read), and fails as soon as the encoded value passes `limit` bytes. The length of the text cannot
+    /// tell that, because white space takes no room, and a float takes nine bytes.
+    pub fn read_within(message: &[u8], limit: u64) -> Result<Self, String> {
         let message = without_bom(message);
         if message.trim_ascii().is_empty() {
             return Err("is no JSON: it is empty".into());
         }
 
-        let value = serde_json::from_slice(message)
-            .map_err(|error| format!("is no JSON: {}", describe_error(message, &error)))?;
+        let limit = u32::try_from(limit).unwrap_or(u32::MAX);
+        let mut writer = TokenWriter::new(message.len(), limit);
+        let parsed = writer.parse(message);
+        if writer.is_beyond_limit() {
+            return Err(format!("is too long: expected at most {limit} bytes once it is encoded"));
+        }
+        parsed.map_err(|error| format!("is no JSON: {}", describe_error(message, &error)))?;
 
         // Only the text tells a long integer from a float, and few messages need that second look.
-        if has_huge_float(&value) {
+        if writer.has_huge_float() {
             check_integers(&String::from_utf8_lossy(message))?;
         }
-        Ok(Self(value))
+        Ok(Self { tokens: writer.into_tokens().into() })
     }
 
     /// The part at a path: names of fields, and positions in lists, with dots between them. `None` if there is none.
-    pub fn at(&self, path: &str) -> Option<&Value> {
-        path.split('.').try_fold(&self.0, |value, name| match value {
-            Value::Array(items) => items.get(name.parse::<usize>().ok()?),
-            value => value.get(name),
-        })
-    }
-}
-
-/// Returns whether a value has a float of the size that an integer beyond 64 bits has.
-fn has_huge_float(value: &Value) -> bool {
-    match value {
-        Value::Number(number) => {
-            number.is_f64() && number.as_f64().is_some_and(|float| float.abs() >= i64::MAX as f64)
-        }
-        Value::Array(items) => items.iter().any(has_huge_float),
-        Value::Object(fields) => fields.values().any(has_huge_float),
-        Value::Null | Value::Bool(_) | Value::String(_) => false,
+    pub fn at(&self, path: &str) -> Option<Value> {
+        let reader = TokenReader::new(&self.tokens);
+        let part = path.split('.').try_fold(reader.value(), |part, name| part.child(name))?;
+        serde_json::to_value(part).ok()
     }
 }
 
@@ -107,7 +107,7 @@ impl Serialize for Json {
     /// can read it.
     fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
         if to.is_human_readable() {
-            return self.0.serialize(to);
+            return TokenReader::new(&self.tokens).value().serialize(to);
         }
 
         // postcard cannot encode a list of unknown length. That failure makes dchan fall back to its encoding with
@@ -119,7 +119,88 @@ impl Serialize for Json {
 
 #[cfg(test)]
 mod tests {
+    use dchan_core::StoredMessage;
+
     use super::*;
+
+    fn value_of(text: &str) -> Value {
+        serde_json::to_value(Json::read(text.as_bytes()).unwrap()).unwrap()
+    }
+
+    /// Returns JSON whose objects have keys in any order, some of them equal although they are written differently.
+    fn random_json(random: &mut fastrand::Rng, depth: u8) -> String {
+        const KEYS: [&str; 8] = ["", "a", r"\u0061", "aa", "b", "B", "ä", r"\ud83e\udd80"];
+        const NUMBERS: [&str; 7] = ["0", "-0", "-7", "300", "0.5", "1e30", "18446744073709551615"];
+        const OTHERS: [&str; 5] = ["null", "true", "false", r#""""#, r#""ü\n\"""#];
+
+        let mut parts = Vec::new();
+        match random.u8(if depth == 0 { 0..3 } else { 0..8 }) {
+            0 => random.choice(NUMBERS).unwrap().into(),
+            1 => random.choice(OTHERS).unwrap().into(),
+            2 => format!("\"{}\"", "x".repeat(random.usize(..200))),
+            3 | 4 => {
+                for _ in 0..random.u8(..4) {
+                    parts.push(random_json(random, depth - 1));
+                }
+                format!("[{}]", parts.join(", "))
+            }
+            _ => {
+                for _ in 0..random.u8(..6) {
+                    let key = random.choice(KEYS).unwrap();
+                    parts.push(format!("\"{key}\": {}", random_json(random, depth - 1)));
+                }
+                format!("{{{}}}", parts.join(",\n"))
+            }
+        }
+    }
+
+    #[test]
+    fn the_message_is_that_of_a_value_and_takes_no_more_memory() {
+        let mut random = fastrand::Rng::with_seed(1);
+        for _ in 0..500 {
+            let text = random_json(&mut random, 4);
+            let value: Value = serde_json::from_str(&text).unwrap();
+            let json = Json::read(text.as_bytes()).unwrap();
+
+            let message = StoredMessage::new(&json).unwrap();
+            assert_eq!(message, StoredMessage::with_names(&value).unwrap(), "{text}");
+            assert_eq!(json.tokens.len(), message.value.len(), "{text}");
+
+            for path in ["b", "b.a", "1", "ä.2", "2.aa.0"] {
+                let pointer = format!("/{}", path.replace('.', "/"));
+                assert_eq!(json.at(path).as_ref(), value.pointer(&pointer), "{path} of {text}");
+            }
+        }
+    }
+
+    #[test]
+    fn the_last_of_many_equal_keys_wins() {
+        let fields = Vec::from_iter((0..1000).map(|number| format!("\"{}\":{number}", number % 2)));
+        let text = format!("{{{}}}", fields.join(","));
+        assert_eq!(value_of(&text).to_string(), r#"{"0":998,"1":999}"#);
+
+        // An integer that is replaced cannot arrive as a float.
+        assert_eq!(value_of(r#"{"a": 25000000000000000001, "a": 1}"#).to_string(), r#"{"a":1}"#);
+    }
+
+    #[test]
+    fn the_limit_is_for_the_encoded_value_and_ends_the_reading() {
+        let padded = format!("[0.5,{}0.5]", " ".repeat(100));
+        assert!(Json::read_within(padded.as_bytes(), 20).is_ok());
+
+        let too_long = Err("is too long: expected at most 19 bytes once it is encoded".into());
+        assert_eq!(Json::read_within(b"[0.5,0.5]", 19), too_long);
+        assert_eq!(Json::read_within(b"[0.5,0.5,0.5, this is not read", 19), too_long);
+    }
+
+    #[test]
+    fn nesting_is_limited() {
+        let nested = |levels| "[".repeat(levels) + &"]".repeat(levels);
+        assert!(Json::read(nested(127).as_bytes()).is_ok());
+
+        let why = Json::read(nested(128).as_bytes()).unwrap_err();
+        assert_eq!(why, "is no JSON: recursion limit exceeded at column 128");
+    }
 
     #[test]
     fn an_error_names_the_line_ends_or_the_encoding_of_another_system() {
@@ -162,8 +243,7 @@ mod tests {
     fn an_integer_is_exact_or_refused() {
         for text in ["18446744073709551615", "-9223372036854775808", r#"["25000000000000000001"]"#]
         {
-            let Json(read) = Json::read(text.as_bytes()).unwrap();
-            assert_eq!(read.to_string(), text);
+            assert_eq!(value_of(text).to_string(), text);
         }
 
         for text in [
@@ -180,7 +260,7 @@ mod tests {
     #[test]
     fn a_huge_number_may_be_written_as_a_float() {
         for text in ["2.5e19", "25E18", "25000000000000000001.0"] {
-            assert_eq!(Json::read(text.as_bytes()), Ok(Json(2.5e19.into())), "{text}");
+            assert_eq!(value_of(text), 2.5e19, "{text}");
         }
     }
 
@@ -190,7 +270,7 @@ mod tests {
         let any = std::iter::repeat_with(|| f64::from_bits(random.u64(..)));
         let known = [-18.183216676054286, 94.95886283158103, f64::MAX, f64::MIN_POSITIVE, 5e-324];
         for number in any.filter(|number| number.is_finite()).take(5000).chain(known) {
-            let Json(read) = Json::read(format!("{number:?}").as_bytes()).unwrap();
+            let read = value_of(&format!("{number:?}"));
             assert_eq!(read.as_f64().map(f64::to_bits), Some(number.to_bits()), "{number:?}");
         }
     }
@@ -198,10 +278,10 @@ mod tests {
     #[test]
     fn a_path_leads_to_a_part() {
         let json = Json::read(br#"{"id": 7, "by": {"name": "x", "": [1, 2]}}"#).unwrap();
-        assert_eq!(json.at("id"), Some(&7.into()));
-        assert_eq!(json.at("by.name"), Some(&"x".into()));
-        assert_eq!(json.at("by..1"), Some(&2.into()));
-        for missing in ["", "name", "id.name", "by.name.x", "by..2", "by..x"] {
+        assert_eq!(json.at("id"), Some(7.into()));
+        assert_eq!(json.at("by.name"), Some("x".into()));
+        assert_eq!(json.at("by..1"), Some(2.into()));
+        for missing in ["", "name", "x", "by..3", "id.name", "by.name.x", "by..2", "by..x"] {
             assert_eq!(json.at(missing), None, "{missing}");
         }
     }
