@@ -36,6 +36,11 @@ pub use crate::{
     node::{detours, metrics_of_used_peers, outages, refused_copies, slow_relays},
     peers::Outage,
 };
+// How the listeners of the HTTP API share the conversion of a message.
+pub use crate::{
+    channel::{DecodedValues, recv_reusing},
+    codec::schema::SenderSchema,
+};
 // What a founder checks before it founds a cluster, and before it is ready.
 pub use crate::{
     node::indirect_founders,

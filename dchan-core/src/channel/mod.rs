@@ -34,7 +34,7 @@ pub use job_info::{FailedAttempt, FailureKind, JobInfo};
 pub(crate) use passed::{Keeper, PassedSender, decode, decode_by};
 pub use permit::{OwnedPermit, Permit};
 pub use receipt::Receipt;
-pub use receiver::{Delivery, Receiver};
+pub use receiver::{DecodedValues, Delivery, Receiver, recv_reusing};
 pub(crate) use receiver::{Filter, Filtered, RawReceiver, Settings};
 pub(crate) use sender::KeyOf;
 pub use sender::{Sender, losing_senders};

@@ -11,6 +11,7 @@ mod filter;
 mod held;
 mod item_limit;
 mod options;
+mod reuse;
 
 use std::{
     any::TypeId,
@@ -28,6 +29,7 @@ use tokio::task::yield_now;
 use tracing::Span;
 
 pub(crate) use self::filter::{Filter, Filtered};
+pub use self::reuse::{DecodedValues, recv_reusing};
 use self::{held::HeldBatch, options::Options};
 use super::{
     HostNode, RecvError, TryRecvError,

@@ -376,6 +376,32 @@ async fn a_listener_gets_json_and_one_that_never_reads_holds_up_nobody() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn each_listener_is_a_receiver_and_gets_each_posted_broadcast() {
+    let served = Served::start().await;
+    let mut listeners = Vec::new();
+    for _ in 0..3 {
+        let mut stream = send(served.at, "GET /channels/c/events", &[HOST, BEARER], "");
+        block_in_place(|| read_head(&mut stream));
+        listeners.push(stream.lines().map(Result::unwrap));
+    }
+
+    // A message that repeats an earlier one is a message too.
+    let long = "ä".repeat(300);
+    for (number, text) in [(1, "short"), (2, &long), (2, &long), (3, &long)] {
+        let body = format!(r#"{{"text": "{text}", "number": 0, "number": {number}}}"#);
+        let answer = served.json("POST /channels/c/broadcast", &body);
+        assert_eq!(answer, (200, json!({"receivers": 3, "unreached": 0})));
+
+        let expected = format!(r#"data: {{"number":{number},"text":"{text}"}}"#);
+        for lines in &mut listeners {
+            let event = block_in_place(|| lines.find(|line| line.starts_with("data: ")));
+            assert_eq!(event.unwrap(), expected);
+        }
+    }
+    served.node.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_slow_listener_is_told_of_all_that_it_has_missed_even_at_the_end() {
     const COUNT: u64 = 200;
     let served = Served::start().await;

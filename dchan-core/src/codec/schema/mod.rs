@@ -35,6 +35,7 @@ pub(crate) use self::{
 };
 pub use self::{
     read::Misfit,
+    received::SenderSchema,
     recorded::{received_as, record, replay},
     stored::{NotStorable, StoredMessage},
 };

@@ -92,6 +92,11 @@ impl ReceivedType {
         Ok(schema.memory().saturating_sub(memory_before))
     }
 
+    /// Returns what has been announced so far.
+    pub(crate) fn sender_schema(&self) -> SenderSchema {
+        SenderSchema(self.schema.lock().clone())
+    }
+
     /// Frees the schema. No message can be decoded afterwards.
     pub(crate) fn clear(&self) {
         *self.schema.lock() = Arc::default();
@@ -300,5 +305,22 @@ impl InlineSchema {
     /// Returns the approximate memory use, in bytes.
     pub(crate) fn memory(&self) -> usize {
         self.announced.len() + self.received.schema.lock().memory()
+    }
+}
+
+/// The schema of a sender's type. With equal schemas, equal bytes are decoded to equal values.
+#[derive(Debug)]
+pub struct SenderSchema(Arc<Schema>);
+
+impl SenderSchema {
+    /// Returns the approximate memory use, in bytes.
+    pub fn memory(&self) -> usize {
+        self.0.memory()
+    }
+}
+
+impl PartialEq for SenderSchema {
+    fn eq(&self, other: &Self) -> bool {
+        self.0.nodes() == other.0.nodes()
     }
 }

@@ -52,6 +52,11 @@ impl Json {
         Ok(Self { tokens: writer.into_tokens().into() })
     }
 
+    /// Returns bytes that are equal only for equal values. They are in no format that anything else reads.
+    pub fn as_bytes(&self) -> &[u8] {
+        &self.tokens
+    }
+
     /// The part at a path: names of fields, and positions in lists, with dots between them. `None` if there is none.
     pub fn at(&self, path: &str) -> Option<Value> {
         let reader = TokenReader::new(&self.tokens);

@@ -16,7 +16,7 @@ const MAX_SIZE: usize = 1 << 20;
 /// Valid JSON, for a receiver of any type that fits.
 #[derive(Clone, Debug, Serialize)]
 #[serde(transparent)]
-pub(super) struct JsonBody(Json);
+pub(super) struct JsonBody(pub(super) Json);
 
 impl JsonBody {
     pub(super) async fn read(headers: &HeaderMap, body: Incoming) -> Result<Self, Problem> {

@@ -3,31 +3,38 @@
 //! A listener without a subject gets a receiver of its own that *may miss* broadcasts: senders never wait for it. It is
 //! told wherever it may have missed some.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, Weak},
+    time::Duration,
+};
 
 use bytes::Bytes;
-use dchan_core::{Headers, Namespace, Node, ReceiptError, Receiver, RecvError, SendError};
-use dchan_report::internal::{JsonLine, WithTextForms};
+use dchan_core::{
+    Headers, Namespace, Node, ReceiptError, Receiver, RecvError, SendError, internal::recv_reusing,
+};
 use futures::{FutureExt, stream};
 use hyper::StatusCode;
+use parking_lot::Mutex;
 use serde_json::json;
 use tokio::{
-    sync::Semaphore,
+    sync::{OwnedSemaphorePermit, Semaphore},
     time::{Instant, timeout, timeout_at},
 };
 
 use super::{
-    JsonBody, Params, Problem, json,
-    listener::{GAP, KEEP_ALIVE, KEEP_ALIVE_INTERVAL, answer_with, message_event},
+    JsonBody, Params, Problem,
+    conversions::{Conversions, ListenerMessage},
+    json,
+    listener::{GAP, KEEP_ALIVE, KEEP_ALIVE_INTERVAL, answer_with},
 };
 use crate::http::answers::Answer;
 
+/// The maximum number of listeners without a subject.
+const MAX_LISTENERS: usize = 64;
 /// The buffer of a listener, in bytes.
 const CAPACITY: usize = 1 << 20;
 /// How long a broadcast waits for connections to the receivers in the membership view.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-
-type Listener = Receiver<WithTextForms<JsonLine>>;
 
 /// Sends a message, and answers once a receiver has acknowledged it.
 pub(super) async fn send(
@@ -82,7 +89,8 @@ pub(super) async fn broadcast(
 
     let unsent =
         format!("a receiver was silent or had no room for {within:?}; the message is not sent");
-    let sending = timeout_at(deadline, sender.broadcast_with(headers, message));
+    let sending =
+        timeout_at(deadline, sender.broadcast_with(headers, ListenerMessage::Posted(message.0)));
     let receivers = sending.await.map_err(|_| Problem::unavailable(unsent))??;
 
     // The sender does not tell how many receivers have answered it. That number is the largest for which
@@ -104,60 +112,93 @@ pub(super) async fn broadcast(
     }
 }
 
-/// Opens a receiver that may miss broadcasts, for as long as the client stays.
-pub(super) async fn listen(
-    node: &Node,
-    name: &Namespace,
-    within: Duration,
-    listeners: &Arc<Semaphore>,
-) -> Result<Answer, Problem> {
-    let Ok(permit) = listeners.clone().try_acquire_owned() else {
-        return Err(Problem::unavailable("this node has too many listeners"));
-    };
-    let opening = node.receiver(name.as_str()).may_miss().report_gaps().capacity_bytes(CAPACITY);
-    let receiver = timeout(within, opening)
-        .await
-        .map_err(|_| Problem::unavailable(format!("the cluster had no quorum for {within:?}")))??;
-
-    // The stream owns the receiver and the permit, so both are released when the client leaves.
-    let events = stream::unfold((receiver, permit), async |(mut receiver, permit)| {
-        let event = next_event(&mut receiver).await?;
-        Some((event, (receiver, permit)))
-    });
-    Ok(answer_with(events))
+/// What the listeners without a subject share.
+#[derive(Debug)]
+pub(super) struct Listeners {
+    /// Each listener holds one.
+    permits: Arc<Semaphore>,
+    /// They are freed when the last listener leaves.
+    conversions: Mutex<Weak<Conversions>>,
 }
 
-/// Waits for what a listener gets next: a message, a count of missed broadcasts, a gap, or a comment that keeps the stream
-/// alive. Returns `None` at the end of the stream.
-async fn next_event(receiver: &mut Listener) -> Option<Bytes> {
-    let delivery = match timeout(KEEP_ALIVE_INTERVAL, receiver.recv_delivery()).await {
-        Ok(Ok(Some(delivery))) => delivery,
-        // Nobody has counted what was broadcast while the cluster had lost this node, or by a sender that has died.
-        Ok(Err(RecvError::Gap)) => match receiver.take_missed() {
-            0 => return Some(GAP),
-            missed => return Some(missed_event(missed).into()),
-        },
-        // A message that cannot be turned into JSON counts as missed.
-        Ok(Err(RecvError::Undecodable { .. })) => return Some(missed_event(1).into()),
-        Ok(Ok(None) | Err(_)) => return None,
-        Err(_elapsed) => return Some(KEEP_ALIVE),
-    };
-
-    let notice = if delivery.missed > 0 {
-        missed_event(delivery.missed)
-    } else {
-        String::new()
-    };
-    let WithTextForms(JsonLine(json)) = &delivery.value;
-    Some(message_event(&notice, json))
+/// The stream of a listener owns this, so all of it is released when the client leaves.
+struct Listener {
+    receiver: Receiver<ListenerMessage>,
+    conversions: Arc<Conversions>,
+    _permit: OwnedSemaphorePermit,
 }
 
-fn missed_event(count: u64) -> String {
-    format!("event: missed\ndata: {count}\n\n")
+impl Listeners {
+    pub(super) fn new() -> Self {
+        Self { permits: Arc::new(Semaphore::new(MAX_LISTENERS)), conversions: Mutex::default() }
+    }
+
+    /// Opens a receiver that may miss broadcasts, for as long as the client stays.
+    pub(super) async fn listen(
+        &self,
+        node: &Node,
+        name: &Namespace,
+        within: Duration,
+    ) -> Result<Answer, Problem> {
+        let Ok(permit) = self.permits.clone().try_acquire_owned() else {
+            return Err(Problem::unavailable("this node has too many listeners"));
+        };
+        let opening =
+            node.receiver(name.as_str()).may_miss().report_gaps().capacity_bytes(CAPACITY);
+        let receiver = timeout(within, opening).await.map_err(|_| {
+            Problem::unavailable(format!("the cluster had no quorum for {within:?}"))
+        })??;
+
+        let listener = Listener { receiver, conversions: self.conversions(), _permit: permit };
+        let events = stream::unfold(listener, async |mut listener| {
+            let event = listener.next_event().await?;
+            Some((event, listener))
+        });
+        Ok(answer_with(events))
+    }
+
+    fn conversions(&self) -> Arc<Conversions> {
+        let mut shared = self.conversions.lock();
+        let conversions = shared.upgrade().unwrap_or_default();
+        *shared = Arc::downgrade(&conversions);
+        conversions
+    }
 }
 
-impl From<SendError<JsonBody>> for Problem {
-    fn from(error: SendError<JsonBody>) -> Self {
+impl Listener {
+    /// Waits for what comes next: a message, a count of missed broadcasts, a gap, or a comment that keeps the stream alive.
+    /// Returns `None` at the end of the stream.
+    async fn next_event(&mut self) -> Option<Bytes> {
+        let receiving = recv_reusing(&mut self.receiver, &*self.conversions);
+        let delivery = match timeout(KEEP_ALIVE_INTERVAL, receiving).await {
+            Ok(Ok(Some(delivery))) => delivery,
+            // Nobody has counted what was broadcast while the cluster had lost this node, or by a sender that has died.
+            Ok(Err(RecvError::Gap)) => match self.receiver.take_missed() {
+                0 => return Some(GAP),
+                missed => return Some(missed_event(missed)),
+            },
+            // A message that cannot be turned into JSON counts as missed.
+            Ok(Err(RecvError::Undecodable { .. })) => return Some(missed_event(1)),
+            Ok(Ok(None) | Err(_)) => return None,
+            Err(_elapsed) => return Some(KEEP_ALIVE),
+        };
+        let Ok(event) = self.conversions.event_for(&delivery.value) else {
+            return Some(missed_event(delivery.missed.saturating_add(1)));
+        };
+
+        if delivery.missed > 0 {
+            return Some([missed_event(delivery.missed), event].concat().into());
+        }
+        Some(event)
+    }
+}
+
+fn missed_event(count: u64) -> Bytes {
+    format!("event: missed\ndata: {count}\n\n").into()
+}
+
+impl<T> From<SendError<T>> for Problem {
+    fn from(error: SendError<T>) -> Self {
         match error {
             SendError::TooLarge { .. } => Self::new(StatusCode::PAYLOAD_TOO_LARGE, error),
             SendError::Encode { .. } => Self::refused(error),

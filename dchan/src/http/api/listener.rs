@@ -15,7 +15,7 @@ pub(super) const GAP: Bytes = Bytes::from_static(b"event: gap\ndata: {}\n\n");
 /// How long a stream may be silent before the server sends [`KEEP_ALIVE`].
 pub(super) const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(15);
 
-/// Returns an event whose data is this JSON, which must be one line. Whole lines of other fields or events may precede it.
+/// Returns an event whose data is this JSON, which must be one line. Whole lines of other fields may precede it.
 pub(super) fn message_event(before: &str, json: &[u8]) -> Bytes {
     [before.as_bytes(), b"data: ", json, b"\n\n"].concat().into()
 }

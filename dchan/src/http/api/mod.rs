@@ -7,6 +7,7 @@ mod batches;
 mod body;
 mod calls;
 mod channels;
+mod conversions;
 #[cfg(feature = "queue")]
 mod groups;
 mod listener;
@@ -23,7 +24,7 @@ mod subjects;
 #[cfg(feature = "queue")]
 mod topics;
 
-use std::sync::{Arc, OnceLock};
+use std::sync::OnceLock;
 
 use dchan_core::{Namespace, Node, in_trace_with_state, internal::escape_json};
 use hyper::{
@@ -33,11 +34,11 @@ use hyper::{
 };
 use percent_encoding::percent_decode_str;
 use serde_json::Value;
-use tokio::sync::Semaphore;
 
 use self::{
     body::JsonBody,
     calls::Call,
+    channels::Listeners,
     route::{Route, Target},
     subjects::OpenSubjects,
 };
@@ -55,8 +56,6 @@ const DESCRIPTION_PATH: &str = "/openapi.json";
 const PATH_PREFIXES: [&str; 5] = ["/queues/", "/topics/", "/batches/", "/channels/", "/calls/"];
 const IDEMPOTENCY_KEY: &str = "idempotency-key";
 const JSON: &str = "application/json";
-/// The maximum number of listeners without a subject. Each has a receiver of its own.
-const MAX_LISTENERS: usize = 64;
 
 #[derive(Debug)]
 pub(super) struct Api {
@@ -66,8 +65,7 @@ pub(super) struct Api {
     pub(super) only: Option<HttpOnly>,
     /// Empty while the node is starting.
     backend: OnceLock<Backend>,
-    /// Each listener without a subject holds one permit.
-    listeners: Arc<Semaphore>,
+    listeners: Listeners,
     subjects: OpenSubjects,
 }
 
@@ -87,7 +85,7 @@ impl Api {
             auth,
             only,
             backend: OnceLock::new(),
-            listeners: Arc::new(Semaphore::new(MAX_LISTENERS)),
+            listeners: Listeners::new(),
             subjects: OpenSubjects::new(),
         }
     }
@@ -275,7 +273,7 @@ impl Api {
 
         match pattern {
             Some(pattern) => self.subjects.listen(node, name, &pattern, within, exchange).await,
-            None => channels::listen(node, name, within, &self.listeners).await,
+            None => self.listeners.listen(node, name, within).await,
         }
     }
 
