@@ -11,7 +11,7 @@ use time::{Duration, OffsetDateTime};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::{
-    AuthorityError,
+    AuthorityError, generate_key,
     pem::{Pem, encode_certificates},
     validity::Validity,
 };
@@ -65,7 +65,7 @@ impl Authority {
     ///
     /// Returns an error if the operating system cannot provide secure random numbers.
     pub fn new() -> Result<Self, AuthorityError> {
-        let key = KeyPair::generate()?;
+        let key = generate_key()?;
 
         // The name is unique, because two CAs with the same name would be confused until a signature check fails.
         let name = format!("dchan authority {:016x}", environment::unpredictable());
@@ -251,7 +251,7 @@ impl Authority {
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = holder.usages();
 
-        let key = KeyPair::generate()?;
+        let key = generate_key()?;
         let certificate = params.signed_by(&key, &self.issuer)?.pem();
         Ok(Issued { certificate, key: key.serialize_pem() })
     }
@@ -360,6 +360,27 @@ mod tests {
             let tls = Tls::from_pem(ca, issued.certificate_pem(), issued.key_pem()).unwrap();
             assert_eq!(tls.names(), ["node-1.shop", "10.0.0.1", "::1"]);
         }
+    }
+
+    #[test]
+    fn generated_keys_are_on_p256() {
+        let authority = Authority::new().unwrap();
+        let issued = authority.issue(["a"]).unwrap();
+        for key in [authority.key_pem().as_str(), issued.key_pem()] {
+            assert_eq!(parse_key(key).unwrap().algorithm(), &rcgen::PKCS_ECDSA_P256_SHA256);
+        }
+    }
+
+    #[test]
+    fn an_authority_on_p384_issues_certificates() {
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P384_SHA384).unwrap();
+        let mut params = common_params("earlier", AUTHORITY_VALIDITY);
+        params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+        let certificate = params.self_signed(&key).unwrap().pem();
+
+        let authority = Authority::from_pem(&certificate, &key.serialize_pem()).unwrap();
+        let issued = authority.issue(["a"]).unwrap();
+        Tls::from_pem(&certificate, issued.certificate_pem(), issued.key_pem()).unwrap();
     }
 
     #[test]

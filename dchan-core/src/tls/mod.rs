@@ -39,6 +39,7 @@ pub use throw_away::ThrowAway;
 
 use std::sync::Arc;
 
+use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256};
 use rustls::crypto::{CryptoProvider, ring};
 
 /// Returns the crypto provider for all connections, regardless of the default that the application has installed.
@@ -48,4 +49,9 @@ use rustls::crypto::{CryptoProvider, ring};
 )]
 fn provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
+}
+
+/// Generates a key on the curve P-256. rcgen's default is P-384, with which a join takes twice the CPU time.
+fn generate_key() -> Result<KeyPair, rcgen::Error> {
+    KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)
 }

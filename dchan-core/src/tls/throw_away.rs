@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use rcgen::CertificateParams;
 use rustls::{
     ClientConfig, DigitallySignedStruct, Error, ServerConfig, SignatureScheme,
     client::{
@@ -14,7 +15,7 @@ use rustls::{
     version::TLS13,
 };
 
-use super::{TlsError, material::unusable, provider};
+use super::{TlsError, generate_key, material::unusable, provider};
 
 /// A TLS configuration that encrypts but does not authenticate, for transports that require TLS.
 ///
@@ -34,11 +35,16 @@ impl ThrowAway {
     /// Returns an error if the operating system cannot provide secure random numbers.
     pub fn new() -> Result<Self, TlsError> {
         let what = "a throw-away key";
-        let generated = rcgen::generate_simple_self_signed(["localhost".to_owned()])
+        let key = generate_key().map_err(|source| unusable(what, source))?;
+        let certificate = CertificateParams::new(["localhost".to_owned()])
+            .and_then(|params| params.self_signed(&key))
             .map_err(|source| unusable(what, source))?;
-        let chain = vec![generated.cert.der().clone()];
-        let key = PrivateKeyDer::try_from(generated.signing_key.serialize_der())
-            .map_err(|reason| TlsError::Pem { what, expected: "a key", reason: reason.into() })?;
+        let chain = vec![certificate.der().clone()];
+        let key = PrivateKeyDer::try_from(key.serialize_der()).map_err(|reason| TlsError::Pem {
+            what,
+            expected: "a key",
+            reason: reason.into(),
+        })?;
 
         let mut client = ClientConfig::builder_with_provider(provider())
             .with_protocol_versions(&[&TLS13])
