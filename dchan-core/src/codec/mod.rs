@@ -15,9 +15,10 @@
 //! *Plain postcard* means decoding with postcard alone, without a schema. In errors, *here* is the receiver's type, and
 //! *there* is the sender's.
 //!
-//! The fingerprints are cache keys. A type may make different serde calls for each value, so the codec reuses what it
-//! has learned from one message only for messages with the same shape (when encoding) or path (when decoding).
+//! The fingerprints are cache keys. A type may make different serde calls for each value, so the codec keeps what it
+//! has learned for each [branch] of a value, and reuses it for any message that has only known branches.
 
+mod branch;
 mod de;
 mod erased;
 mod failed;
@@ -32,6 +33,7 @@ use std::convert::Infallible;
 
 use failed::Failed;
 pub(crate) use failed::reason_of_failure;
+use schema::SentSchema;
 pub use schema::{Misfit, NotStorable, StoredMessage, received_as, record, replay};
 
 use postcard::{DeserializerError, SerializerError, UnexpectedEnd, ser_flavors::Flavor};
@@ -108,25 +110,26 @@ pub(crate) fn encode<T: Serialize + ?Sized, F>(value: &T, into: F) -> Result<F::
 where
     F: Buffer,
 {
-    encode_shaped(value, into).map(|(output, _)| output)
+    ser::Output::encode(value, into, None).map(|(output, _)| output)
 }
 
-/// Like [`encode`], but also returns the [shape](self::shape) of the value.
+/// Like [`encode`], but also returns the [shape](SentSchema::shape_of) of the value. `schema` is that of its type.
 #[inline]
 pub(crate) fn encode_shaped<T: Serialize + ?Sized, F>(
     value: &T,
     into: F,
+    schema: &SentSchema,
 ) -> Result<(F::Output, u64), EncodeError>
 where
     F: Buffer,
 {
-    ser::Output::new(into).encode(value)
+    ser::Output::encode(value, into, Some(schema))
 }
 
 /// Returns the encoded size of a value in bytes.
 #[inline]
 pub(crate) fn size<T: Serialize + ?Sized>(value: &T) -> Result<u64, EncodeError> {
-    let (bytes, _shape) = encode_shaped(value, postcard::ser_flavors::Size::default())?;
+    let (bytes, _shape) = ser::Output::encode(value, postcard::ser_flavors::Size::default(), None)?;
     Ok(bytes as u64)
 }
 

@@ -1,13 +1,17 @@
 //! Computes the *path* of a message: a fingerprint of the deserialize calls that the receiver's type makes for it.
 //!
-//! Two messages have the same path if they differ only in primitive values and list lengths.
+//! The path is computed for each [branch](super::branch) of the message. The place of a branch is that of the branch
+//! around it, and the calls which that one has made so far.
 
 use std::{
     hash::{Hash, Hasher},
-    mem::discriminant,
+    mem::{discriminant, replace},
 };
 
-use super::shape::{Sequence, hash_kind, hash_name};
+use super::{
+    branch::{Branches, KnownBranches, Place},
+    shape::{hash_kind, hash_name},
+};
 
 /// The hash multiplier. It fits in 32 bits, so that it can be an immediate operand.
 const FACTOR: u64 = 0x6A09_E667;
@@ -15,9 +19,24 @@ const FACTOR: u64 = 0x6A09_E667;
 /// A 64-bit hash is shifted right by this many bits before it is added, so that it fits in 32 bits like [`FACTOR`].
 const NARROWING_SHIFT: u32 = 34;
 
-/// A running hash of the [steps](Step) so far.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Path(u64);
+/// The hash of a branch that has no steps yet.
+const NO_STEPS: u64 = 0x243F_6A88_85A3_08D3;
+
+/// The [steps](Step) of a message so far.
+pub(super) struct Path<'a> {
+    /// The place of the current branch.
+    place: Place,
+    /// A running hash of the steps of the current branch.
+    steps: u64,
+    /// The branches that have ended.
+    branches: Branches<'a>,
+}
+
+/// The branch that goes on after an option, enum, list or map.
+pub(super) struct Outer {
+    place: Place,
+    steps: u64,
+}
 
 /// A deserialize call made by the receiver's type, or the message's response to such a call.
 #[derive(Clone, Copy)]
@@ -42,11 +61,12 @@ pub(super) enum Step {
     Bytes,
     ByteBuf,
     Unit,
-    None,
-    Some,
+    Option,
     Newtype,
     List,
     Map,
+    /// Begins the branch of a map's key, to tell it from that of a value.
+    Key,
     Tuple,
     Struct,
     Enum,
@@ -58,9 +78,13 @@ pub(super) enum Step {
     NewtypeVariant,
 }
 
-impl Path {
-    /// The initial path of a message or list element, before anything is decoded.
-    pub(super) const START: Self = Self(0x243F_6A88_85A3_08D3);
+impl<'a> Path<'a> {
+    /// Begins a message. With another `type_key`, all its branches have other fingerprints.
+    #[inline(always)]
+    pub(super) fn new(known: Option<&'a KnownBranches>, type_key: u64) -> Self {
+        let branches = Branches::compared_with(known);
+        Self { place: Place::ROOT.inner(type_key), steps: NO_STEPS, branches }
+    }
 
     /// Adds a step that has no arguments.
     #[inline(always)]
@@ -96,27 +120,52 @@ impl Path {
         discriminant(variant).hash(self);
     }
 
-    /// Adds the elements of a list, each of which has its own path.
+    /// Begins the content of an option, enum, list or map, whose step was added last.
     #[inline(always)]
-    pub(super) fn add_elements(&mut self, elements: &Sequence) {
-        self.mix(elements.get());
+    pub(super) fn enter(&mut self) -> Outer {
+        let outer = Outer { place: self.place, steps: self.steps };
+        self.place = outer.place.inner(outer.steps);
+        self.steps = NO_STEPS;
+        outer
     }
 
+    /// Ends the current branch. This must also follow a failure, from which the receiver's type may recover.
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    pub(super) fn end_branch(&mut self) {
+        self.branches.add(self.place, self.steps);
+    }
+
+    /// Like [`end_branch`](Self::end_branch), and begins the next element. See [`Branches::add_element`].
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    pub(super) fn end_element(&mut self, previous: &mut u64) {
+        let steps = replace(&mut self.steps, NO_STEPS);
+        self.branches.add_element(self.place, steps, previous);
+    }
+
+    /// Returns to the branch around the content that was [entered](Self::enter).
     #[inline(always)]
-    pub(super) fn get(self) -> u64 {
-        self.0
+    pub(super) fn leave(&mut self, outer: Outer) {
+        self.place = outer.place;
+        self.steps = outer.steps;
+    }
+
+    /// Ends the message, and returns all its branches.
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    pub(super) fn into_branches(mut self) -> Branches<'a> {
+        self.end_branch();
+        self.branches
     }
 
     #[inline(always)]
     fn mix(&mut self, step: u64) {
-        self.0 = self.0.wrapping_mul(FACTOR).wrapping_add(step);
+        self.steps = self.steps.wrapping_mul(FACTOR).wrapping_add(step);
     }
 }
 
 /// Used only to hash the discriminant of an enum, which is a single number.
-impl Hasher for Path {
+impl Hasher for Path<'_> {
     fn finish(&self) -> u64 {
-        self.0
+        self.steps
     }
 
     fn write(&mut self, bytes: &[u8]) {

@@ -3,9 +3,9 @@
 //! This module calls postcard's serializer only for primitives, tags and lengths. It visits the parts of a value
 //! itself, so that it can limit their depth and collect their shapes.
 //!
-//! The shape serves as a cache key: if the schema of a type describes one value, it describes all values with that
-//! shape, so the sender need not learn from them again. `schema/learn.rs` must therefore compute the same shapes as
-//! this file does.
+//! The fingerprints of a value's [branches](super::branch) serve as cache keys: a schema describes a value if each of
+//! its branches has occurred in a value from which the schema was learned. `schema/learn.rs` must therefore compute the
+//! same fingerprints as this file does.
 
 use std::{cell::Cell, fmt};
 
@@ -19,8 +19,9 @@ use serde::ser::{
 
 use super::{
     Buffer, EncodeError, Failed, MAX_DEPTH, WriteError,
-    schema::Leaf,
-    shape::{self, Sequence, Shape},
+    branch::{Branches, Place},
+    schema::{Leaf, SentSchema},
+    shape::{self, CONTENT, KEY, Shape},
 };
 
 /// The error for a list or map that has more or fewer elements than it has declared.
@@ -28,55 +29,63 @@ const WRONG_LENGTH: EncodeError =
     EncodeError::NeedsNames("it has a list of another length than it says");
 
 /// The destination of an encoded value.
-pub(super) struct Output<F: Buffer> {
+pub(super) struct Output<'s, F: Buffer> {
     buffer: F,
+    branches: Branches<'s>,
     /// Why a part could not be encoded. The serde calls themselves return only [`Failed`].
     error: Option<EncodeError>,
 }
 
 /// Encodes a value or a part of one, and returns its shape. The output is identical to postcard's.
-pub(super) struct Encoder<'a, F: Buffer> {
-    output: &'a mut Output<F>,
+pub(super) struct Encoder<'a, 's, F: Buffer> {
+    output: &'a mut Output<'s, F>,
+    place: Place,
     /// How many more levels may be nested.
     depth: u32,
 }
 
 /// Encodes the fields of a struct or a tuple. The other `Parts`, in the field `shape`, is the running hash of those
 /// fields.
-pub(super) struct Parts<'a, F: Buffer> {
-    encoder: Encoder<'a, F>,
+pub(super) struct Parts<'a, 's, F: Buffer> {
+    encoder: Encoder<'a, 's, F>,
     shape: shape::Parts,
+    /// The index of the next field.
+    position: u64,
 }
 
 /// The elements of a list or a map.
-pub(super) struct Elements<'a, F: Buffer> {
-    encoder: Encoder<'a, F>,
-    shape: shape::Parts,
-    elements: Sequence,
-    /// The shape of the last key.
-    key_shape: u64,
+pub(super) struct Elements<'a, 's, F: Buffer> {
+    encoder: Encoder<'a, 's, F>,
+    /// The shapes of the last key, and of the last element or value. 0 before the first.
+    last_key: u64,
+    last_content: u64,
     /// The number of elements still expected. It wraps around if there are too many, and so is not 0 at the end.
     left: usize,
 }
 
-impl<F: Buffer> Output<F> {
-    pub(super) fn new(buffer: F) -> Self {
-        Self { buffer, error: None }
-    }
-
-    /// Encodes a whole value. Fails even if the value's `Serialize` ignores the failure of a part, because the receiver
-    /// would decode the next part in place of the missing one.
+impl<F: Buffer> Output<'_, F> {
+    /// Encodes a whole value, and returns its shape, or 0 without a `schema`. Fails even if the value's `Serialize`
+    /// ignores the failure of a part, because the receiver would decode the next part in place of the missing one.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn encode<T: Serialize + ?Sized>(
-        mut self,
         value: &T,
+        buffer: F,
+        schema: Option<&SentSchema>,
     ) -> Result<(F::Output, u64), EncodeError> {
-        let encoded = value.serialize(Encoder { output: &mut self, depth: MAX_DEPTH });
+        let branches = Branches::compared_with(schema.map(SentSchema::branches));
+        let mut output = Output { buffer, branches, error: None };
+        let encoder = Encoder { output: &mut output, place: Place::ROOT, depth: MAX_DEPTH };
+        let encoded = value.serialize(encoder);
 
-        match (encoded, self.error) {
+        match (encoded, output.error) {
             (Ok(shape), None) => {
-                let Ok(output) = self.buffer.finalize();
-                Ok((output, shape.get()))
+                output.branches.add(Place::ROOT, shape.get());
+                let shape = match schema {
+                    Some(schema) => schema.shape_of(&output.branches),
+                    None => 0,
+                };
+                let Ok(bytes) = output.buffer.finalize();
+                Ok((bytes, shape))
             }
             // If no error is recorded, the value's own `Serialize` has failed.
             (_, error) => Err(error.unwrap_or_else(refusal)),
@@ -119,7 +128,7 @@ fn refusal() -> EncodeError {
     EncodeError::Refused(Failed::take_reason().unwrap_or_default().into())
 }
 
-impl<'a, F: Buffer> Encoder<'a, F> {
+impl<'a, 's, F: Buffer> Encoder<'a, 's, F> {
     /// Starts a value that contains others. Fails beyond [`MAX_DEPTH`].
     #[cfg_attr(not(debug_assertions), inline(always))]
     fn enter(self) -> Result<Self, Failed> {
@@ -129,41 +138,80 @@ impl<'a, F: Buffer> Encoder<'a, F> {
         }
     }
 
-    /// Encodes a part of this value. A failure is recorded, because the `Serialize` of this value may ignore it.
+    /// Starts a variant, whose parts have other places than those of other variants.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    fn part<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<Shape, Failed> {
-        let encoded = value.serialize(Encoder { output: &mut *self.output, depth: self.depth });
-        encoded.map_err(|Failed| self.output.fail_in_part())
+    fn enter_variant(
+        self,
+        name: &'static str,
+        index: u32,
+        variant: &'static str,
+    ) -> Result<Self, Failed> {
+        // Every kind of variant begins with its index, which is all that postcard writes for a unit variant.
+        self.output.put(|to| to.serialize_unit_variant(name, index, variant))?;
+        Self { place: self.place.inner(index.into()), ..self }.enter()
     }
 
-    /// Starts a struct or a tuple.
+    /// Ends a variant, which is a branch.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    fn parts(self, shape: shape::Parts) -> Result<Parts<'a, F>, Failed> {
-        Ok(Parts { encoder: self.enter()?, shape })
+    fn end_variant(self, shape: shape::Parts) -> Shape {
+        self.output.branches.add(self.place, shape.end().get());
+        Shape::ENUM
+    }
+
+    /// Encodes a part of this value. A failure is recorded, because the `Serialize` of this value may ignore it.
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    fn part<T: Serialize + ?Sized>(&mut self, place: Place, value: &T) -> Result<Shape, Failed> {
+        let encoded =
+            value.serialize(Encoder { output: &mut *self.output, place, depth: self.depth });
+        encoded.map_err(|Failed| self.output.fail_in_part())
     }
 
     /// Starts a list or a map, whose length has been written.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    fn elements(self, shape: shape::Parts, len: Option<usize>) -> Result<Elements<'a, F>, Failed> {
+    fn elements(self, len: Option<usize>) -> Result<Elements<'a, 's, F>, Failed> {
         Ok(Elements {
             encoder: self.enter()?,
-            shape,
-            elements: Sequence::default(),
-            key_shape: 0,
+            last_key: 0,
+            last_content: 0,
             // `len` is `Some`, because postcard has already rejected a list of unknown length.
             left: len.unwrap_or_default(),
         })
     }
 }
 
-impl<F: Buffer> Elements<'_, F> {
+impl<'a, 's, F: Buffer> Parts<'a, 's, F> {
+    /// `encoder` has entered the value.
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    fn new(encoder: Encoder<'a, 's, F>, shape: shape::Parts) -> Self {
+        Self { encoder, shape, position: 0 }
+    }
+
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    fn next_place(&mut self) -> Place {
+        let place = self.encoder.place.inner(self.position);
+        self.position += 1;
+        place
+    }
+
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    fn finish(self) -> Shape {
+        self.shape.end()
+    }
+
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    fn finish_variant(self) -> Shape {
+        self.encoder.end_variant(self.shape)
+    }
+}
+
+impl<F: Buffer> Elements<'_, '_, F> {
     /// Fails if the declared length was wrong. Self-describing formats ignore the length, but postcard relies on it.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    fn finish(self) -> Result<Shape, Failed> {
+    fn finish(self, shape: Shape) -> Result<Shape, Failed> {
         if self.left != 0 {
             return Err(self.encoder.output.fail(WRONG_LENGTH));
         }
-        Ok(self.shape.with_elements(&self.elements).end())
+        Ok(shape)
     }
 }
 
@@ -209,16 +257,16 @@ impl<T: fmt::Display + ?Sized> fmt::Display for CheckedDisplay<'_, T> {
     }
 }
 
-impl<'a, F: Buffer> Serializer for Encoder<'a, F> {
+impl<'a, 's, F: Buffer> Serializer for Encoder<'a, 's, F> {
     type Ok = Shape;
     type Error = Failed;
-    type SerializeSeq = Elements<'a, F>;
-    type SerializeTuple = Parts<'a, F>;
-    type SerializeTupleStruct = Parts<'a, F>;
-    type SerializeTupleVariant = Parts<'a, F>;
-    type SerializeMap = Elements<'a, F>;
-    type SerializeStruct = Parts<'a, F>;
-    type SerializeStructVariant = Parts<'a, F>;
+    type SerializeSeq = Elements<'a, 's, F>;
+    type SerializeTuple = Parts<'a, 's, F>;
+    type SerializeTupleStruct = Parts<'a, 's, F>;
+    type SerializeTupleVariant = Parts<'a, 's, F>;
+    type SerializeMap = Elements<'a, 's, F>;
+    type SerializeStruct = Parts<'a, 's, F>;
+    type SerializeStructVariant = Parts<'a, 's, F>;
 
     primitives! {
         serialize_bool(bool) => Bool;
@@ -264,7 +312,7 @@ impl<'a, F: Buffer> Serializer for Encoder<'a, F> {
     fn serialize_none(self) -> Result<Shape, Failed> {
         let entered = self.enter()?;
         entered.output.put(|to| to.serialize_none())?;
-        Ok(Shape::NONE)
+        Ok(Shape::OPTION)
     }
 
     #[inline]
@@ -272,8 +320,11 @@ impl<'a, F: Buffer> Serializer for Encoder<'a, F> {
         let mut entered = self.enter()?;
         // A unit has no bytes, so this writes only the tag.
         entered.output.put(|to| to.serialize_some(&()))?;
-        let content = entered.part(value)?;
-        Ok(shape::Parts::SOME.with(content).end())
+
+        let place = entered.place.inner(CONTENT);
+        let content = entered.part(place, value)?;
+        entered.output.branches.add(place, content.get());
+        Ok(Shape::OPTION)
     }
 
     #[inline]
@@ -283,7 +334,7 @@ impl<'a, F: Buffer> Serializer for Encoder<'a, F> {
         value: &T,
     ) -> Result<Shape, Failed> {
         let mut entered = self.enter()?;
-        let content = entered.part(value)?;
+        let content = entered.part(entered.place.inner(CONTENT), value)?;
         Ok(shape::Parts::NEWTYPE.with(content).end())
     }
 
@@ -295,9 +346,8 @@ impl<'a, F: Buffer> Serializer for Encoder<'a, F> {
         index: u32,
         variant: &'static str,
     ) -> Result<Shape, Failed> {
-        let entered = self.enter()?;
-        entered.output.put(|to| to.serialize_unit_variant(name, index, variant))?;
-        Ok(shape::Parts::of_variant(index, variant).end())
+        let entered = self.enter_variant(name, index, variant)?;
+        Ok(entered.end_variant(shape::Parts::of_variant(index, variant)))
     }
 
     #[inline]
@@ -308,33 +358,35 @@ impl<'a, F: Buffer> Serializer for Encoder<'a, F> {
         variant: &'static str,
         value: &T,
     ) -> Result<Shape, Failed> {
-        let mut entered = self.enter()?;
-        // Every kind of variant begins with its index, which is all that postcard writes for a unit variant.
-        entered.output.put(|to| to.serialize_unit_variant(name, index, variant))?;
-        let content = entered.part(value)?;
-        Ok(shape::Parts::of_variant(index, variant).with(content).end())
+        let mut entered = self.enter_variant(name, index, variant)?;
+        let content = entered.part(entered.place.inner(CONTENT), value)?;
+        Ok(entered.end_variant(shape::Parts::of_variant(index, variant).with(content)))
     }
 
     #[inline]
-    fn serialize_seq(self, len: Option<usize>) -> Result<Elements<'a, F>, Failed> {
+    fn serialize_seq(self, len: Option<usize>) -> Result<Elements<'a, 's, F>, Failed> {
         self.output.put(|to| to.serialize_seq(len).map(drop))?;
-        self.elements(shape::Parts::LIST, len)
+        self.elements(len)
     }
 
     #[inline]
-    fn serialize_map(self, len: Option<usize>) -> Result<Elements<'a, F>, Failed> {
+    fn serialize_map(self, len: Option<usize>) -> Result<Elements<'a, 's, F>, Failed> {
         self.output.put(|to| to.serialize_map(len).map(drop))?;
-        self.elements(shape::Parts::MAP, len)
+        self.elements(len)
     }
 
     #[inline]
-    fn serialize_tuple(self, len: usize) -> Result<Parts<'a, F>, Failed> {
-        self.parts(shape::Parts::of_tuple(len))
+    fn serialize_tuple(self, len: usize) -> Result<Parts<'a, 's, F>, Failed> {
+        Ok(Parts::new(self.enter()?, shape::Parts::of_tuple(len)))
     }
 
     #[inline]
-    fn serialize_tuple_struct(self, _: &'static str, len: usize) -> Result<Parts<'a, F>, Failed> {
-        self.parts(shape::Parts::of_tuple(len))
+    fn serialize_tuple_struct(
+        self,
+        _: &'static str,
+        len: usize,
+    ) -> Result<Parts<'a, 's, F>, Failed> {
+        Ok(Parts::new(self.enter()?, shape::Parts::of_tuple(len)))
     }
 
     #[inline]
@@ -344,14 +396,14 @@ impl<'a, F: Buffer> Serializer for Encoder<'a, F> {
         index: u32,
         variant: &'static str,
         len: usize,
-    ) -> Result<Parts<'a, F>, Failed> {
-        self.output.put(|to| to.serialize_unit_variant(name, index, variant))?;
-        self.parts(shape::Parts::of_tuple_variant(index, variant, len))
+    ) -> Result<Parts<'a, 's, F>, Failed> {
+        let entered = self.enter_variant(name, index, variant)?;
+        Ok(Parts::new(entered, shape::Parts::of_tuple_variant(index, variant, len)))
     }
 
     #[inline]
-    fn serialize_struct(self, name: &'static str, len: usize) -> Result<Parts<'a, F>, Failed> {
-        self.parts(shape::Parts::of_struct(name, len))
+    fn serialize_struct(self, name: &'static str, len: usize) -> Result<Parts<'a, 's, F>, Failed> {
+        Ok(Parts::new(self.enter()?, shape::Parts::of_struct(name, len)))
     }
 
     #[inline]
@@ -361,9 +413,9 @@ impl<'a, F: Buffer> Serializer for Encoder<'a, F> {
         index: u32,
         variant: &'static str,
         len: usize,
-    ) -> Result<Parts<'a, F>, Failed> {
-        self.output.put(|to| to.serialize_unit_variant(name, index, variant))?;
-        self.parts(shape::Parts::of_struct_variant(index, variant, len))
+    ) -> Result<Parts<'a, 's, F>, Failed> {
+        let entered = self.enter_variant(name, index, variant)?;
+        Ok(Parts::new(entered, shape::Parts::of_struct_variant(index, variant, len)))
     }
 
     #[inline]
@@ -372,66 +424,70 @@ impl<'a, F: Buffer> Serializer for Encoder<'a, F> {
     }
 }
 
-impl<F: Buffer> SerializeSeq for Elements<'_, F> {
+impl<F: Buffer> SerializeSeq for Elements<'_, '_, F> {
     type Ok = Shape;
     type Error = Failed;
 
     #[inline]
     fn serialize_element<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Failed> {
-        let element = self.encoder.part(value)?;
-        self.elements.add(element.get());
+        let place = self.encoder.place.inner(CONTENT);
+        let shape = self.encoder.part(place, value)?;
+        self.encoder
+            .output
+            .branches
+            .add_element(place, shape.get(), &mut self.last_content);
         self.left = self.left.wrapping_sub(1);
         Ok(())
     }
 
     #[inline]
     fn end(self) -> Result<Shape, Failed> {
-        self.finish()
+        self.finish(Shape::LIST)
     }
 }
 
-impl<F: Buffer> SerializeMap for Elements<'_, F> {
+impl<F: Buffer> SerializeMap for Elements<'_, '_, F> {
     type Ok = Shape;
     type Error = Failed;
 
     #[inline]
     fn serialize_key<T: Serialize + ?Sized>(&mut self, key: &T) -> Result<(), Failed> {
-        self.key_shape = self.encoder.part(key)?.get();
+        let place = self.encoder.place.inner(KEY);
+        let shape = self.encoder.part(place, key)?;
+        self.encoder.output.branches.add_element(place, shape.get(), &mut self.last_key);
         Ok(())
     }
 
     #[inline]
     fn serialize_value<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Failed> {
-        let value_shape = self.encoder.part(value)?;
-        self.elements.add_entry(self.key_shape, value_shape);
-        self.left = self.left.wrapping_sub(1);
-        Ok(())
+        self.serialize_element(value)
     }
 
     #[inline]
     fn end(self) -> Result<Shape, Failed> {
-        self.finish()
+        self.finish(Shape::MAP)
     }
 }
 
 /// Implements serde's traits for fields without names.
 macro_rules! parts {
-    ($($part:ident: $name:ident;)*) => {
+    ($($part:ident: $name:ident, $finish:ident;)*) => {
         $(
-            impl<F: Buffer> $part for Parts<'_, F> {
+            impl<F: Buffer> $part for Parts<'_, '_, F> {
                 type Ok = Shape;
                 type Error = Failed;
 
                 #[cfg_attr(not(debug_assertions), inline(always))]
                 fn $name<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Failed> {
-                    let field = self.encoder.part(value)?;
+                    let place = self.next_place();
+                    let field = self.encoder.part(place, value)?;
                     self.shape = self.shape.with(field);
                     Ok(())
                 }
 
                 #[cfg_attr(not(debug_assertions), inline(always))]
                 fn end(self) -> Result<Shape, Failed> {
-                    Ok(self.shape.end())
+                    Ok(self.$finish())
                 }
             }
         )*
@@ -440,9 +496,9 @@ macro_rules! parts {
 
 /// Implements serde's traits for fields with names. The names are part of the shape, but are not written.
 macro_rules! named_parts {
-    ($($part:ident)*) => {
+    ($($part:ident: $finish:ident;)*) => {
         $(
-            impl<F: Buffer> $part for Parts<'_, F> {
+            impl<F: Buffer> $part for Parts<'_, '_, F> {
                 type Ok = Shape;
                 type Error = Failed;
 
@@ -452,7 +508,8 @@ macro_rules! named_parts {
                     key: &'static str,
                     value: &T,
                 ) -> Result<(), Failed> {
-                    let field = self.encoder.part(value)?;
+                    let place = self.next_place();
+                    let field = self.encoder.part(place, value)?;
                     self.shape = self.shape.with_name(key).with(field);
                     Ok(())
                 }
@@ -465,7 +522,7 @@ macro_rules! named_parts {
 
                 #[cfg_attr(not(debug_assertions), inline(always))]
                 fn end(self) -> Result<Shape, Failed> {
-                    Ok(self.shape.end())
+                    Ok(self.$finish())
                 }
             }
         )*
@@ -473,9 +530,12 @@ macro_rules! named_parts {
 }
 
 parts! {
-    SerializeTuple: serialize_element;
-    SerializeTupleStruct: serialize_field;
-    SerializeTupleVariant: serialize_field;
+    SerializeTuple: serialize_element, finish;
+    SerializeTupleStruct: serialize_field, finish;
+    SerializeTupleVariant: serialize_field, finish_variant;
 }
 
-named_parts! { SerializeStruct SerializeStructVariant }
+named_parts! {
+    SerializeStruct: finish;
+    SerializeStructVariant: finish_variant;
+}

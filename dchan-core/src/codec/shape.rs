@@ -1,11 +1,11 @@
 //! Computes the *shape* of a value: a fingerprint of the serialize calls that it makes.
 //!
-//! Two values of one type have the same shape if they differ only in primitive values and list lengths. Each part
-//! returns its shape, so the compiler can fold the shape of a struct with primitive fields into a constant.
+//! Each part returns its shape, so the compiler can fold the shape of a struct into a constant. An option, enum, list
+//! or map returns only its kind, because what it holds is a [branch](super::branch) with a fingerprint of its own.
 
 use std::num::NonZeroU64;
 
-use super::schema::Leaf;
+use super::{branch::scramble, schema::Leaf};
 
 /// The hash multiplier.
 const FACTOR: u64 = 0x9E37_79B9_7F4A_7C15;
@@ -13,11 +13,16 @@ const FACTOR: u64 = 0x9E37_79B9_7F4A_7C15;
 /// The hash of a name starts from this number plus its length, which is above every [`Leaf`] and [`Compound`].
 const NAME_KIND: u64 = 64;
 
+/// The positions of the parts of a value that has no fields: see [`Place::inner`](super::branch::Place::inner). The
+/// content is that of an option, a newtype or a variant, an element of a list, or a value of a map.
+pub(super) const CONTENT: u64 = 0;
+pub(super) const KEY: u64 = 1;
+
 /// The kinds of values that are not primitive. Their numbers are above those of [`Leaf`], so that no two kinds have the
 /// same hash.
 enum Compound {
-    None = 32,
-    Some,
+    Option = 32,
+    Enum,
     Newtype,
     List,
     Map,
@@ -26,7 +31,7 @@ enum Compound {
     Variant,
 }
 
-/// The shape of a value. It is never 0, so that a `Result<Shape, _>` fits into a register.
+/// The shape of a part of a value. It is never 0, so that a `Result<Shape, _>` fits into a register.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Shape(NonZeroU64);
 
@@ -34,16 +39,11 @@ pub(crate) struct Shape(NonZeroU64);
 #[derive(Clone, Copy)]
 pub(super) struct Parts(u64);
 
-/// Combines the fingerprints of the elements of a list or map. Consecutive equal fingerprints count once.
-#[derive(Clone, Copy, Default)]
-pub(super) struct Sequence {
-    hash: u64,
-    /// The fingerprint of the previous element.
-    last: u64,
-}
-
 impl Shape {
-    pub(super) const NONE: Self = Self::new(hash_kind(Compound::None as u64));
+    pub(super) const OPTION: Self = Self::new(hash_kind(Compound::Option as u64));
+    pub(super) const ENUM: Self = Self::new(hash_kind(Compound::Enum as u64));
+    pub(super) const LIST: Self = Self::new(hash_kind(Compound::List as u64));
+    pub(super) const MAP: Self = Self::new(hash_kind(Compound::Map as u64));
 
     #[inline(always)]
     pub(super) const fn leaf(leaf: Leaf) -> Self {
@@ -66,10 +66,7 @@ impl Shape {
 }
 
 impl Parts {
-    pub(super) const SOME: Self = Self(hash_kind(Compound::Some as u64));
     pub(super) const NEWTYPE: Self = Self(hash_kind(Compound::Newtype as u64));
-    pub(super) const LIST: Self = Self(hash_kind(Compound::List as u64));
-    pub(super) const MAP: Self = Self(hash_kind(Compound::Map as u64));
 
     #[inline(always)]
     pub(super) fn of_tuple(len: usize) -> Self {
@@ -109,44 +106,16 @@ impl Parts {
         self.mix(hash_name(name))
     }
 
-    /// Adds the elements of a list.
-    #[inline(always)]
-    pub(super) fn with_elements(self, elements: &Sequence) -> Self {
-        self.mix(elements.get())
-    }
-
     /// Returns the shape of the whole value. This step uses a different hash function than `mix`. Otherwise, swapping a
     /// part with a nested part could give the same shape.
     #[inline(always)]
     pub(super) fn end(self) -> Shape {
-        Shape::new((self.0 ^ (self.0 >> 32)).wrapping_mul(0xD6E8_FEB8_6659_FD93))
+        Shape::new(scramble(self.0))
     }
 
     #[inline(always)]
     fn mix(self, part: u64) -> Self {
         Self(self.0.wrapping_mul(FACTOR).wrapping_add(part))
-    }
-}
-
-impl Sequence {
-    /// Adds an element of a list. Skipping repetitions makes the hash independent of the length of a uniform list.
-    #[inline(always)]
-    pub(super) fn add(&mut self, element: u64) {
-        if element != self.last {
-            self.hash = self.hash.wrapping_mul(FACTOR).wrapping_add(element);
-            self.last = element;
-        }
-    }
-
-    /// Adds an entry of a map.
-    #[inline(always)]
-    pub(super) fn add_entry(&mut self, key: u64, value: Shape) {
-        self.add(key.rotate_left(32).wrapping_add(value.get()));
-    }
-
-    #[inline(always)]
-    pub(super) fn get(&self) -> u64 {
-        self.hash
     }
 }
 

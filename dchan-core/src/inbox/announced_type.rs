@@ -63,6 +63,7 @@ pub(crate) struct AnnouncedType {
 }
 
 /// How the type was announced.
+#[expect(clippy::large_enum_variant, reason = "each is in an `Arc`, and most have a schema")]
 enum DescribedBy {
     Schema(SchemaType),
     /// Each message begins with its own schema.

@@ -161,7 +161,7 @@ impl Outbound {
             next_frame: 0,
             accepted: Volume::default(),
             last_type: SentTypes::no_type(),
-            last_shape: LastShape::default(),
+            last_shape: LastShape::new(SentTypes::no_type()),
             sent: Volume::default(),
             settled: 0,
             held: Volume::default(),

@@ -3,7 +3,7 @@ use std::sync::Arc;
 use super::*;
 use crate::{
     Boot, FrameBatch,
-    codec::EncodeError,
+    codec::{EncodeError, schema::SentSchema},
     lane::{
         Content, Encodable, EncodeFault, Encoded, ErasedQueue, ErasedValue, LaneFault, Message,
         Meta, Outcome, PassedObjects, ReceiptCell, RecordWriter, Returned,
@@ -356,7 +356,11 @@ impl ErasedValue for Text {
     fn value(&self) -> &dyn Encodable {
         &self.0
     }
-    fn encode(&self, writer: &mut RecordWriter<'_>) -> Result<Encoded, EncodeError> {
+    fn encode(
+        &self,
+        writer: &mut RecordWriter<'_>,
+        _: &SentSchema,
+    ) -> Result<Encoded, EncodeError> {
         writer.write(self.0.as_bytes());
         let encoded = Encoded { shape: 1, passed: None };
         if self.0.is_empty() {

@@ -169,9 +169,10 @@ fn send_value<T: Serialize + 'static>(lane: &mut Outbound, value: &T) {
     if is_new {
         lane.begin_type(of);
     }
-    let encode = |writer: &mut RecordWriter<'_>| codec::encode_shaped(value, writer);
     let log_len_for = |shape| SentSchema::of(of).log_len_for(value, shape);
-    let encode = |writer: &mut RecordWriter<'_>| encode(writer).map(|((), shape)| shape);
+    let encode = |writer: &mut RecordWriter<'_>, schema: &SentSchema| {
+        codec::encode_shaped(value, writer, schema).map(|((), shape)| shape)
+    };
     lane.accept_shaped(Flags::default(), None, MAX, encode, log_len_for).unwrap();
     if is_new {
         lane.on_type_begun(of);

@@ -7,7 +7,7 @@
 //!
 //! - A *schema* describes the sender's type. It is learned from the values that are sent, and kept as a *log* of bytes
 //!   that only grows, so a receiver needs only some first part of it (`log_len_for`).
-//! - A *shape* is a fingerprint of the serde calls of one value. Only a value with a new shape can extend the schema.
+//! - A *shape* is a number that is equal only for values which need the same part of the schema.
 //! - A type that postcard cannot represent is written *with names*, which is a self-describing encoding.
 //! - A *described* message begins with its own schema.
 //! - A *passed* object is the `Sender` of a private channel inside a value. This process keeps that channel open while
@@ -98,14 +98,15 @@ fn take_all() -> Box<PassedObjects> {
     Box::new(PassedObjects(PASSED.take()))
 }
 
-/// Appends the encoding of a value to a lane.
+/// Appends the encoding of a value to a lane. `schema` is that of its type.
 #[cfg_attr(not(debug_assertions), inline(always))]
 pub(super) fn encode(
     value: &dyn Encodable,
     writer: &mut RecordWriter<'_>,
+    schema: &SentSchema,
 ) -> Result<Encoded, EncodeError> {
     let _encoding = EncodingGuard::begin(Purpose::Sending);
-    let encoded = value.encode_into(writer);
+    let encoded = value.encode_into(writer, schema);
 
     // The objects are taken even if the value could not be encoded, or they would belong to the next message.
     let passed = take_passed();
@@ -119,6 +120,7 @@ pub(super) fn encode_for_all(
     value: &dyn Encodable,
     is_named: bool,
     writer: &mut RecordWriter<'_>,
+    schema: &SentSchema,
 ) -> Result<Option<u64>, EncodeError> {
     let _encoding = EncodingGuard::begin(Purpose::Inspecting);
     HAS_PRIVATE_SENDER.set(false);
@@ -128,7 +130,7 @@ pub(super) fn encode_for_all(
         value.write_named(writer)?;
         0
     } else {
-        value.encode_into(writer)?
+        value.encode_into(writer, schema)?
     };
 
     if HAS_PRIVATE_SENDER.get() {
@@ -174,7 +176,7 @@ pub(super) fn encode_described(
 /// Extends a schema by what a value shows, and returns the shape of the value.
 fn learn(value: &dyn Encodable, schema: &SentSchema) -> Result<u64, EncodeError> {
     let _encoding = EncodingGuard::begin(Purpose::Inspecting);
-    let shape = value.write_plain(&mut ByteCount::default())?;
+    let shape = value.write_plain(&mut ByteCount::default(), schema)?;
     schema.log_len_for(value, shape)?;
     Ok(shape)
 }
@@ -188,10 +190,12 @@ fn encode_behind_schema(
 ) -> Result<Option<Box<PassedObjects>>, EncodeError> {
     writer.write(&schema.prefix());
     let _encoding = EncodingGuard::begin(Purpose::Sending);
-    let encoded = value.encode_into(writer);
+    let encoded = value.encode_into(writer, schema);
     let passed = take_passed();
 
-    if encoded? != shape {
+    // Learning has usually made the shape a known one.
+    let written_shape = encoded?;
+    if written_shape != shape && !SentSchema::is_known_shape(written_shape) {
         // The schema was learnt from other calls than these bytes show. Names describe any calls, so later messages of
         // this type use them.
         schema.switch_to_names();
@@ -258,14 +262,18 @@ impl<T: Serialize + 'static> Encodable for T {
     }
 
     #[cfg_attr(not(debug_assertions), inline(always))]
-    fn encode_into(&self, writer: &mut RecordWriter<'_>) -> Result<u64, EncodeError> {
+    fn encode_into(
+        &self,
+        writer: &mut RecordWriter<'_>,
+        schema: &SentSchema,
+    ) -> Result<u64, EncodeError> {
         #[cfg(not(debug_assertions))]
         let message = PhantomData::<fn(&T)>;
         // A debug build inlines nothing, so all types can share the code.
         #[cfg(debug_assertions)]
         let message = PhantomData::<()>;
 
-        match codec::encode_shaped(self, OfType { writer, message }) {
+        match codec::encode_shaped(self, OfType { writer, message }, schema) {
             Ok(((), shape)) => Ok(shape),
             Err(why) => Err(why),
         }

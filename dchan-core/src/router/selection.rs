@@ -12,7 +12,7 @@ pub(super) use self::{
     balancer::Balancer,
     least_busy::Patience,
     outgoing::Put,
-    writer::{LaneWriter, is_named, try_begin_type},
+    writer::{LaneWriter, try_begin_type},
 };
 pub(crate) use self::{open_call::OpenCall, outgoing::Outgoing, reserved::Reserved};
 

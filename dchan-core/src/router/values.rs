@@ -18,7 +18,7 @@ use serde::Serialize;
 
 use super::encode::{encode, encode_described, log_len_for};
 use crate::{
-    codec::EncodeError,
+    codec::{EncodeError, schema::SentSchema},
     lane::{
         Content, Encodable, Encoded, ErasedQueue, ErasedValue, Message, Meta, PassedObjects,
         RecordWriter,
@@ -194,8 +194,12 @@ impl<T: Serialize + Send + 'static> ErasedValue for Value<T> {
 
     /// Encodes the value into a lane. A panic of the user's `Serialize` becomes an error: the task that sent the value
     /// is not on this thread, and other tasks must not suffer from it.
-    fn encode(&self, writer: &mut RecordWriter<'_>) -> Result<Encoded, EncodeError> {
-        catch(encode, &self.value, writer)
+    fn encode(
+        &self,
+        writer: &mut RecordWriter<'_>,
+        schema: &SentSchema,
+    ) -> Result<Encoded, EncodeError> {
+        encode_catching(&self.value, writer, schema)
     }
 
     fn log_len_for(&self, shape: u64) -> Result<usize, EncodeError> {
@@ -217,6 +221,15 @@ impl<T: Serialize + Send + 'static> ErasedValue for Value<T> {
         let Self { value, bytes } = *self;
         Values::with_one(LocalItem { value, bytes, flags, meta })
     }
+}
+
+/// The part of [`ErasedValue::encode`] that is not compiled for each message type.
+fn encode_catching(
+    value: &dyn Encodable,
+    writer: &mut RecordWriter<'_>,
+    schema: &SentSchema,
+) -> Result<Encoded, EncodeError> {
+    catch(|value, (writer, schema)| encode(value, writer, schema), value, (writer, schema))
 }
 
 /// Calls `run` with a value and an argument, and turns a panic into an error.

@@ -89,7 +89,7 @@ impl OpenBundle {
     pub(super) fn add(&mut self, item: &dyn ItemMessage) -> Option<u64> {
         self.items.truncate(self.end);
         self.items.extend_from_slice(&[0; LENGTH_BYTES]);
-        let shape = encode_ahead(|| item.encode(Appender(&mut self.items)))?;
+        let shape = encode_ahead(|| item.encode(Appender(&mut self.items), &self.schema))?;
 
         let start = self.end + LENGTH_BYTES;
         let len = self.items.len() - start;

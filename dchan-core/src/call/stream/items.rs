@@ -14,7 +14,7 @@ use crate::{
         answer::AnswerValue,
         envelope::{Response, Status},
     },
-    codec::{EncodeError, encode_shaped},
+    codec::{EncodeError, encode_shaped, schema::SentSchema},
     lane::Encodable,
     router::{Outgoing, must_yield},
     wire::Flags,
@@ -158,11 +158,11 @@ impl<T: Serialize + Send + 'static> ItemMessage for Outgoing<Option<Response<T>>
         Some(self.value.as_ref()?.body.as_ref()?)
     }
 
-    fn encode(&self, to: Appender<'_>) -> Result<u64, EncodeError> {
+    fn encode(&self, to: Appender<'_>, schema: &SentSchema) -> Result<u64, EncodeError> {
         let Some(Response { body: Some(item), .. }) = &self.value else {
             unreachable!("only a caller in this process takes the item");
         };
-        match encode_shaped(item, to) {
+        match encode_shaped(item, to, schema) {
             Ok(((), shape)) => Ok(shape),
             Err(why) => Err(why),
         }

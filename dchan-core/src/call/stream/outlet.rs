@@ -34,7 +34,7 @@ use crate::{
         answerer::{Answerer, Caller},
         envelope::Status,
     },
-    codec::EncodeError,
+    codec::{EncodeError, schema::SentSchema},
     lane::{Encodable, EncodeFault},
     router::{LinePosition, Outgoing, Router, Unassigned, is_encoding},
     timers::in_runtime,
@@ -46,8 +46,8 @@ pub(super) trait ItemMessage: Send {
     fn numbered(&mut self, number: u64) -> &mut Outgoing;
     /// The item, unless it was moved out.
     fn value(&self) -> Option<&dyn Encodable>;
-    /// Encodes the item alone, and returns its shape.
-    fn encode(&self, to: Appender<'_>) -> Result<u64, EncodeError>;
+    /// Encodes the item alone, and returns its shape. `schema` is that of its type.
+    fn encode(&self, to: Appender<'_>, schema: &SentSchema) -> Result<u64, EncodeError>;
     /// Moves the item out, for a caller in this process.
     fn take_item(&mut self) -> Option<Box<dyn AnswerValue>>;
 }

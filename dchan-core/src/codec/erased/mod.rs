@@ -19,7 +19,10 @@
 mod source;
 mod typed;
 
-use std::{cell::Cell, fmt};
+use std::{
+    cell::{Cell, RefCell},
+    fmt,
+};
 
 pub(super) use self::{source::deserialize, typed::Target};
 use super::{Misfit, path::Path};
@@ -28,15 +31,16 @@ use super::{Misfit, path::Path};
 /// the message type makes.
 pub(super) struct Walk {
     /// The path through the receiver's type so far.
-    pub(super) path: Cell<Path>,
+    pub(super) path: RefCell<Path<'static>>,
     /// Whether the path will show the variant that the type is about to choose. It does if the type identifies its
     /// variants by an enum, as derived code does.
     pub(super) shows_variant: Cell<bool>,
 }
 
-impl Default for Walk {
-    fn default() -> Self {
-        Self { path: Cell::new(Path::START), shows_variant: Cell::new(false) }
+impl Walk {
+    /// Begins a message. See [`Path::new`] for `type_key`.
+    pub(super) fn new(type_key: u64) -> Self {
+        Self { path: RefCell::new(Path::new(None, type_key)), shows_variant: Cell::new(false) }
     }
 }
 

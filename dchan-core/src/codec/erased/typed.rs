@@ -258,9 +258,7 @@ impl<'de> EnumAccess<'de> for Erased<'_, dyn Variant<'de> + '_> {
         let read = self.inner.choose(SeedBridge { seed: &mut slot, walk });
         let chosen = slot.into_value(read)?;
 
-        let mut path = walk.path.get();
-        path.add_chosen(&chosen);
-        walk.path.set(path);
+        walk.path.borrow_mut().add_chosen(&chosen);
         Ok((chosen, self))
     }
 }

@@ -11,7 +11,7 @@ impl Described {
     pub(crate) fn enclose<T: Serialize>(self, others: &T, name: &str, field: &str) -> Option<Self> {
         // The types of `others` come first, because the first type of a schema is that of the whole message. The types
         // of the enclosed message follow them, from `offset` on.
-        let (mut entries, _shape) = Learner::default().learn(others).ok()?;
+        let (mut entries, _branches) = Learner::default().learn(others).ok()?;
         let offset = entries.len() as Id;
         let (_, Node::Struct(struct_name, fields)) = entries.first_mut()? else {
             return None;

@@ -5,8 +5,9 @@
 //! learning fails with [`NeedsNames`]: the type must then use the *names encoding*, in which each message describes
 //! itself.
 //!
-//! Each call also returns the *shape* of its value, a hash of the serialize calls. The caller compares it with the
-//! shape that the encoder has computed, to detect a `Serialize` that makes other calls the second time.
+//! The learner also collects the *branches* of the value, with the same fingerprints as the encoder. The caller
+//! compares the two, to detect a `Serialize` that makes other calls the second time, and then knows that the schema
+//! describes them.
 
 mod parts;
 
@@ -20,7 +21,8 @@ use super::{
 };
 use crate::codec::{
     MAX_DEPTH,
-    shape::{self, Sequence, Shape},
+    branch::{Branches, Place},
+    shape::{self, CONTENT, Shape},
 };
 
 /// The reason why messages of a type must use the names encoding.
@@ -50,6 +52,8 @@ pub(crate) struct Learner {
     by_code: HashMap<(usize, usize), Id>,
     /// The nodes that were added or extended since `learn` last returned. A node may be listed several times.
     changed: Vec<Id>,
+    /// The branches of the current value.
+    branches: Branches<'static>,
     /// How many more levels may be nested.
     depth: u32,
 }
@@ -66,16 +70,18 @@ struct Counts {
 pub(super) struct Site<'a> {
     learner: &'a mut Learner,
     id: Id,
+    place: Place,
 }
 
 impl Learner {
-    /// Extends the schema from a value. Returns the types that were added or extended, and the shape of the value.
+    /// Extends the schema from a value. Returns the types that were added or extended, and the branches of the value.
     pub(super) fn learn(
         &mut self,
         value: &dyn Serializable,
-    ) -> Result<(Vec<(Id, Node)>, Shape), NeedsNames> {
+    ) -> Result<(Vec<(Id, Node)>, Branches<'static>), NeedsNames> {
         // `teach` calls back into `visit` with the value's concrete type, which fills `changed`.
         let shape = value.teach(self)?;
+        self.branches.add(Place::ROOT, shape.get());
 
         // A receiver accepts a new index only if it knows all lower ones, so the entries must be in order.
         let mut changed = std::mem::take(&mut self.changed);
@@ -86,7 +92,7 @@ impl Learner {
         for id in changed {
             entries.push((id, self.take_report(id)));
         }
-        Ok((entries, shape))
+        Ok((entries, std::mem::take(&mut self.branches)))
     }
 
     /// Returns what receivers must be told of a changed node: of an enum only the new variants, and otherwise all of
@@ -106,7 +112,7 @@ impl Learner {
     /// Extends the schema from a whole message, and returns the message's shape.
     pub(super) fn visit<T: Serialize>(&mut self, value: &T) -> Result<Shape, NeedsNames> {
         match self.begin_message(type_name::<T>()) {
-            Ok(()) => self.learn_part(MESSAGE_TYPE, value),
+            Ok(()) => self.learn_part(MESSAGE_TYPE, Place::ROOT, value),
             Err(why) => Err(why),
         }
     }
@@ -119,6 +125,7 @@ impl Learner {
             self.add_unknown()?;
         }
         self.depth = MAX_DEPTH;
+        self.branches = Branches::default();
         Ok(())
     }
 
@@ -126,10 +133,11 @@ impl Learner {
     fn learn_part<T: Serialize + ?Sized>(
         &mut self,
         id: Id,
+        place: Place,
         value: &T,
     ) -> Result<Shape, NeedsNames> {
         let is_new = matches!(self.node(id), Node::Unknown);
-        let shape = value.serialize(Site { learner: self, id });
+        let shape = value.serialize(Site { learner: self, id, place });
 
         // The first value of a type shows whether the type has a text form: whether it is a uuid or a network address,
         // which postcard gets as bytes and JSON as a string.
@@ -197,16 +205,23 @@ impl Learner {
         Ok(())
     }
 
-    /// Learns from a value that is the only content of another one.
+    /// Learns from a value that is the only content of the one in `place`.
     fn learn_nested<T: Serialize + ?Sized>(
         &mut self,
         id: Id,
+        place: Place,
         value: &T,
     ) -> Result<Shape, NeedsNames> {
         self.enter()?;
-        let shape = self.learn_part(id, value)?;
+        let shape = self.learn_part(id, place.inner(CONTENT), value)?;
         self.depth += 1;
         Ok(shape)
+    }
+
+    /// Ends the variant in `place`, which is a branch.
+    fn end_variant(&mut self, place: Place, shape: shape::Parts) -> Shape {
+        self.branches.add(place, shape.end().get());
+        Shape::ENUM
     }
 }
 
@@ -221,7 +236,7 @@ fn reject_json(type_name: &str) -> Result<(), NeedsNames> {
 
 impl<'a> Site<'a> {
     /// Learns from a primitive value.
-    fn leaf(self, leaf: Leaf) -> Result<Shape, NeedsNames> {
+    fn leaf(&mut self, leaf: Leaf) -> Result<Shape, NeedsNames> {
         match self.learner.node(self.id) {
             Node::Leaf(known) if *known == leaf => {}
             Node::Unknown => self.learner.set(self.id, Node::Leaf(leaf)),
@@ -237,7 +252,7 @@ impl<'a> Site<'a> {
         name: Option<&'static str>,
         shape: shape::Parts,
     ) -> Result<Parts<'a>, NeedsNames> {
-        let Site { learner, id } = self;
+        let Site { learner, id, place } = self;
         let agrees_with_node = match (learner.node(id), name) {
             (Node::Unknown, _) => {
                 // The fields are added one by one, as they are serialized.
@@ -260,22 +275,17 @@ impl<'a> Site<'a> {
         if !agrees_with_node {
             return Err(SEVERAL_KINDS);
         }
-        Ok(Parts::new(learner, id, len, shape))
+        Ok(Parts::new(learner, id, place, len, shape))
     }
 
     /// Starts a list or a map. `empty` is the node for it while nothing is known of its elements.
-    fn elements(
-        self,
-        len: Option<usize>,
-        empty: Node,
-        shape: shape::Parts,
-    ) -> Result<Elements<'a>, NeedsNames> {
+    fn elements(self, len: Option<usize>, empty: Node) -> Result<Elements<'a>, NeedsNames> {
         // postcard writes the length before the elements.
         if len.is_none() {
             return Err(NO_LENGTH);
         }
 
-        let Site { learner, id } = self;
+        let Site { learner, id, place } = self;
         match (learner.node(id), &empty) {
             (Node::List(_), Node::List(_)) | (Node::Map(_), Node::Map(_)) => {}
             (Node::Unknown, _) => learner.set(id, empty),
@@ -283,7 +293,7 @@ impl<'a> Site<'a> {
         }
 
         learner.enter()?;
-        Ok(Elements { learner, id, shape, elements: Sequence::default(), key_shape: 0 })
+        Ok(Elements { learner, id, place, last_key: 0, last_content: 0 })
     }
 
     /// Returns the site for the content of a variant. If the variant is new, `content_id` provides the node for it.
@@ -293,7 +303,8 @@ impl<'a> Site<'a> {
         name: &'static str,
         content_id: impl FnOnce(&mut Learner) -> Result<Id, NeedsNames>,
     ) -> Result<Site<'a>, NeedsNames> {
-        let Site { learner, id } = self;
+        let Site { learner, id, place } = self;
+        let place = place.inner(number.into());
         if *learner.node(id) == Node::Unknown {
             learner.set(id, Node::Enum(Vec::new()));
         }
@@ -306,7 +317,7 @@ impl<'a> Site<'a> {
                 return Err(SEVERAL_KINDS);
             }
             let content = known.content;
-            return Ok(Site { learner, id: content });
+            return Ok(Site { learner, id: content, place });
         }
 
         // `content_id` may add nodes, so the enum is looked up again afterwards.
@@ -315,7 +326,7 @@ impl<'a> Site<'a> {
             variants.push(Variant { number, name: name.into(), content });
         }
         learner.changed.push(id);
-        Ok(Site { learner, id: content })
+        Ok(Site { learner, id: content, place })
     }
 }
 
@@ -323,7 +334,7 @@ impl<'a> Site<'a> {
 macro_rules! leaves {
     ($($name:ident($type:ty) => $leaf:ident;)*) => {
         $(
-            fn $name(self, _: $type) -> Result<Shape, NeedsNames> {
+            fn $name(mut self, _: $type) -> Result<Shape, NeedsNames> {
                 self.leaf(Leaf::$leaf)
             }
         )*
@@ -361,12 +372,12 @@ impl<'a> Serializer for Site<'a> {
         serialize_unit_struct(&'static str) => Unit;
     }
 
-    fn serialize_unit(self) -> Result<Shape, NeedsNames> {
+    fn serialize_unit(mut self) -> Result<Shape, NeedsNames> {
         self.leaf(Leaf::Unit)
     }
 
     /// Records only the kind, so the string does not need to be formatted.
-    fn collect_str<T: Display + ?Sized>(self, _: &T) -> Result<Shape, NeedsNames> {
+    fn collect_str<T: Display + ?Sized>(mut self, _: &T) -> Result<Shape, NeedsNames> {
         self.leaf(Leaf::Str)
     }
 
@@ -376,11 +387,11 @@ impl<'a> Serializer for Site<'a> {
             Node::Unknown => self.learner.set(self.id, Node::Option(None)),
             _ => return Err(SEVERAL_KINDS),
         }
-        Ok(Shape::NONE)
+        Ok(Shape::OPTION)
     }
 
     fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Result<Shape, NeedsNames> {
-        let Site { learner, id } = self;
+        let Site { learner, id, place } = self;
         let content = match learner.node(id) {
             Node::Option(Some(content)) => *content,
             Node::Option(None) | Node::Unknown => {
@@ -391,8 +402,9 @@ impl<'a> Serializer for Site<'a> {
             _ => return Err(SEVERAL_KINDS),
         };
 
-        let content_shape = learner.learn_nested(content, value)?;
-        Ok(shape::Parts::SOME.with(content_shape).end())
+        let content_shape = learner.learn_nested(content, place, value)?;
+        learner.branches.add(place.inner(CONTENT), content_shape.get());
+        Ok(Shape::OPTION)
     }
 
     fn serialize_newtype_struct<T: Serialize + ?Sized>(
@@ -400,7 +412,7 @@ impl<'a> Serializer for Site<'a> {
         _: &'static str,
         value: &T,
     ) -> Result<Shape, NeedsNames> {
-        let Site { learner, id } = self;
+        let Site { learner, id, place } = self;
         let content = match learner.node(id) {
             Node::Newtype(content) => *content,
             Node::Unknown => {
@@ -411,7 +423,7 @@ impl<'a> Serializer for Site<'a> {
             _ => return Err(SEVERAL_KINDS),
         };
 
-        let content_shape = learner.learn_nested(content, value)?;
+        let content_shape = learner.learn_nested(content, place, value)?;
         Ok(shape::Parts::NEWTYPE.with(content_shape).end())
     }
 
@@ -421,9 +433,11 @@ impl<'a> Serializer for Site<'a> {
         number: u32,
         name: &'static str,
     ) -> Result<Shape, NeedsNames> {
-        let content = self.variant(number, name, Learner::add_unknown)?;
+        let mut content = self.variant(number, name, Learner::add_unknown)?;
         content.leaf(Leaf::Unit)?;
-        Ok(shape::Parts::of_variant(number, name).end())
+        Ok(content
+            .learner
+            .end_variant(content.place, shape::Parts::of_variant(number, name)))
     }
 
     fn serialize_newtype_variant<T: Serialize + ?Sized>(
@@ -433,9 +447,9 @@ impl<'a> Serializer for Site<'a> {
         name: &'static str,
         value: &T,
     ) -> Result<Shape, NeedsNames> {
-        let Site { learner, id } = self.variant(number, name, Learner::id_of::<T>)?;
-        let content_shape = learner.learn_nested(id, value)?;
-        Ok(shape::Parts::of_variant(number, name).with(content_shape).end())
+        let Site { learner, id, place } = self.variant(number, name, Learner::id_of::<T>)?;
+        let content_shape = learner.learn_nested(id, place, value)?;
+        Ok(learner.end_variant(place, shape::Parts::of_variant(number, name).with(content_shape)))
     }
 
     fn serialize_tuple_variant(
@@ -461,11 +475,11 @@ impl<'a> Serializer for Site<'a> {
     }
 
     fn serialize_seq(self, len: Option<usize>) -> Result<Elements<'a>, NeedsNames> {
-        self.elements(len, Node::List(None), shape::Parts::LIST)
+        self.elements(len, Node::List(None))
     }
 
     fn serialize_map(self, len: Option<usize>) -> Result<Elements<'a>, NeedsNames> {
-        self.elements(len, Node::Map(None), shape::Parts::MAP)
+        self.elements(len, Node::Map(None))
     }
 
     fn serialize_tuple(self, len: usize) -> Result<Parts<'a>, NeedsNames> {

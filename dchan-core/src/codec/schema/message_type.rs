@@ -10,7 +10,7 @@ use postcard::ser_flavors::Flavor;
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
-    Misfit, ReceivedType,
+    Misfit, ReceivedType, SentSchema,
     learn::{Learner, NeedsNames},
     names,
 };
@@ -20,8 +20,8 @@ use crate::codec::{self, EncodeError, shape::Shape};
 pub(crate) trait Serializable {
     /// Returns the size of the value in postcard.
     fn plain_size(&self) -> Result<u64, EncodeError>;
-    /// Writes the value with postcard, and returns its shape: a hash of the serialize calls that it has made.
-    fn write_plain(&self, to: &mut dyn ByteSink) -> Result<u64, EncodeError>;
+    /// Writes the value with postcard, and returns its [shape](SentSchema::shape_of). `schema` is that of its type.
+    fn write_plain(&self, to: &mut dyn ByteSink, schema: &SentSchema) -> Result<u64, EncodeError>;
     /// Writes the value with the [names] of its fields.
     fn write_named(&self, to: &mut dyn ByteSink) -> Result<(), EncodeError>;
     /// Extends a schema by the value. See [`Learner::visit`].
@@ -33,8 +33,8 @@ impl<T: Serialize> Serializable for T {
         codec::size(self)
     }
 
-    fn write_plain(&self, to: &mut dyn ByteSink) -> Result<u64, EncodeError> {
-        match codec::encode_shaped(self, to) {
+    fn write_plain(&self, to: &mut dyn ByteSink, schema: &SentSchema) -> Result<u64, EncodeError> {
+        match codec::encode_shaped(self, to, schema) {
             Ok(((), shape)) => Ok(shape),
             Err(why) => Err(why),
         }

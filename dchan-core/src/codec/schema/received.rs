@@ -1,25 +1,24 @@
 //! Decodes the messages of an announced type.
 //!
 //! *Plain postcard* is decoding without the sender's schema. It is fast, but may read one field as another if the two
-//! types differ. The *path* of a message is a hash of the deserialize calls that the receiver's type makes for it. A
-//! path is *verified* once a message has taken it both with plain postcard and with the schema, and the schema had to
-//! convert nothing.
+//! types differ. The *path* of a message is a hash of the deserialize calls that the receiver's type makes for it. Its
+//! [branches](crate::codec::branch) are *verified* once a message has taken that path both with plain postcard and with
+//! the schema, and the schema had to convert nothing.
+//!
 //! The receiver has two ways to decode a message:
 //!
-//! 1. Plain postcard, if an earlier message with the same [path](crate::codec::path) proved that to be correct.
+//! 1. Plain postcard, if earlier messages have verified each of its branches.
 //! 2. With the schema, matching fields and variants by name. If that fails, and the sender has a string where the
 //!    receiver has a type such as a uuid, the message is read again, and the type parses the string.
-//!
 //!
 //! A message may contain a `Sender`, and dropping the last one closes its channel. The value of one attempt is
 //! therefore kept until the value that is returned has been decoded.
 
 use std::{
     cell::Cell,
-    collections::HashSet,
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicU8, Ordering::Relaxed},
     },
 };
 
@@ -32,32 +31,26 @@ use super::{
     read::{Findings, Mode, read},
 };
 use crate::codec::{
+    branch::{Branches, KnownBranches},
     de::decode,
     erased::{OwnedSeed, Target},
 };
 
-/// The maximum number of cached paths. Messages with other paths are decoded with the schema every time.
-const MAX_CACHED_PATHS: usize = 4096;
 /// After this many consecutive messages for which plain postcard was unusable, it is no longer tried first.
 const MAX_FAST_PATH_MISSES: u8 = 8;
-/// This many upper bits of a path are its index in [`ReceivedType::recent_paths`].
-const RECENT_PATH_BITS: u32 = 3;
 
 /// A type that a sending node has announced, and the cached results of decoding it as the receiver's type. An instance
 /// is never shared between receivers.
 ///
-/// Each cached path is XORed with the `type_key` of [`decode_as`](Self::decode_as), so that what was verified for one
-/// Rust type is not trusted for another.
+/// The fingerprint of each branch includes the `type_key` of [`decode_as`](Self::decode_as), so that what was verified
+/// for one Rust type is not trusted for another.
 #[derive(Default)]
 pub(crate) struct ReceivedType {
     schema: Mutex<Arc<Schema>>,
     /// Plain postcard correctly decodes all messages that the schema describes, so callers may bypass `decode_as`.
     fits: AtomicBool,
-    /// A lock-free cache of `plain_paths`. It is indexed by the upper bits of a path, and holds the latest path for
-    /// each index, or 0 if there is none.
-    recent_paths: [AtomicU64; 1 << RECENT_PATH_BITS],
-    /// The paths for which plain postcard is known to be correct.
-    plain_paths: Mutex<HashSet<u64>>,
+    /// The branches for which plain postcard is known to be correct.
+    verified: KnownBranches,
     /// The number of messages that only the schema could decode since a path was last verified.
     fast_path_misses: AtomicU8,
 }
@@ -103,13 +96,10 @@ impl ReceivedType {
         self.forget_paths();
     }
 
-    /// Clears the cached paths, which are valid only for the schema that they were checked against.
+    /// Clears the verified branches, which are valid only for the schema that they were checked against.
     fn forget_paths(&self) {
         self.fits.store(false, Relaxed);
-        for path in &self.recent_paths {
-            path.store(0, Relaxed);
-        }
-        self.plain_paths.lock().clear();
+        self.verified.clear();
         self.fast_path_misses.store(0, Relaxed);
     }
 
@@ -134,10 +124,14 @@ impl ReceivedType {
         type_key: u64,
     ) -> Result<T, Misfit> {
         let tries_plain = self.fast_path_misses.load(Relaxed) < MAX_FAST_PATH_MISSES;
-        let plain = if tries_plain { decode_plain(bytes) } else { None };
+        let plain = if tries_plain {
+            decode(bytes, &self.verified, type_key)
+        } else {
+            None
+        };
 
         match plain {
-            Some((value, path)) if self.is_plain(path ^ type_key) => Ok(value),
+            Some((value, branches)) if branches.are_all_known() => Ok(value),
             // An unverified value is passed on rather than dropped, because it may hold the last `Sender` of a channel.
             unverified => self.read(bytes, unverified, type_key),
         }
@@ -146,55 +140,36 @@ impl ReceivedType {
     /// Returns whether this message would be decoded with plain postcard.
     #[cfg(test)]
     pub(super) fn is_trusted<T: DeserializeOwned>(&self, message: &[u8]) -> bool {
-        decode_plain::<T>(message).is_some_and(|(_, path)| self.is_plain(path))
+        decode::<T>(message, &self.verified, 0)
+            .is_some_and(|(_, branches)| branches.are_all_known())
     }
 
-    /// Returns whether plain postcard is known to be correct for this path.
-    #[inline]
-    fn is_plain(&self, path: u64) -> bool {
-        self.recent_slot(path).load(Relaxed) == path || self.look_up_plain(path)
-    }
-
-    #[inline]
-    fn recent_slot(&self, path: u64) -> &AtomicU64 {
-        &self.recent_paths[(path >> (u64::BITS - RECENT_PATH_BITS)) as usize]
-    }
-
-    /// Looks for a path among all that are known to be plain. If it is there, also puts it into the lock-free cache.
-    #[inline(never)]
-    fn look_up_plain(&self, path: u64) -> bool {
-        let is_known = self.plain_paths.lock().contains(&path);
-        if is_known {
-            self.recent_slot(path).store(path, Relaxed);
-        }
-        is_known
-    }
-
-    /// Decodes a message with its schema. `plain` is the value and path that plain postcard produced, if any.
+    /// Decodes a message with its schema. `plain` is the value and the branches that plain postcard produced, if any.
     #[cold]
     fn read<T: DeserializeOwned>(
         &self,
         bytes: &[u8],
-        plain: Option<(T, u64)>,
+        plain: Option<(T, Branches<'_>)>,
         type_key: u64,
     ) -> Result<T, Misfit> {
-        let plain_path = plain.as_ref().map(|(_, path)| *path);
+        let plain_branches = plain.as_ref().map(|(_, branches)| branches);
         let mut target = Target::new();
-        self.read_into(&mut target, bytes, plain_path, type_key)?;
+        self.read_into(&mut target, bytes, plain_branches, type_key)?;
         target.into_value()
     }
 
     /// The part of [`read`](Self::read) that is not compiled for each message type. It also finds out whether later
-    /// messages with the path `plain_path` need the schema.
+    /// messages with `plain_branches` need the schema.
     fn read_into(
         &self,
         target: &mut dyn ReusableTarget,
         bytes: &[u8],
-        plain_path: Option<u64>,
+        plain_branches: Option<&Branches<'_>>,
         type_key: u64,
     ) -> Result<(), Misfit> {
         let schema = self.schema.lock().clone();
-        let Findings { is_plain, covers_schema, path } = read_by_name(&schema, bytes, target)?;
+        let Findings { is_plain, covers_schema, path } =
+            read_by_name(&schema, bytes, type_key, target)?;
 
         if !is_plain {
             let misses = self.fast_path_misses.load(Relaxed).saturating_add(1);
@@ -203,21 +178,26 @@ impl ReceivedType {
         }
 
         // Nothing had to be converted or reordered. If plain postcard has also taken the same path, it is verified.
-        if plain_path == Some(path) {
-            // If this message has shown every part of the schema, all others take the same path, and `fits` can be
-            // set. That flag has no `type_key`, so it stays clear if the messages are decoded as several types.
-            self.fits.fetch_or(covers_schema && type_key == 0, Relaxed);
-            self.add_plain(path ^ type_key);
+        if let Some(branches) = plain_branches
+            && branches.hash() == path
+        {
+            // If this message has shown every part of the schema, all others have no further branches, and `fits` can
+            // be set. That flag has no `type_key`, so it stays clear if the messages are decoded as several types.
+            self.add_verified(&schema, branches, covers_schema && type_key == 0);
         }
         Ok(())
     }
 
-    /// Remembers that plain postcard is correct for this path.
-    fn add_plain(&self, path: u64) {
-        let mut paths = self.plain_paths.lock();
-        if paths.len() < MAX_CACHED_PATHS {
-            paths.insert(path);
+    /// Remembers that plain postcard is correct for these branches, as `schema` has shown.
+    fn add_verified(&self, schema: &Arc<Schema>, branches: &Branches<'_>, fits: bool) {
+        // An announcement may have arrived meanwhile, and have shown that an empty list was no list of bytes.
+        let current = self.schema.lock();
+        if !Arc::ptr_eq(&current, schema) {
+            return;
         }
+
+        self.verified.extend(branches);
+        self.fits.fetch_or(fits, Relaxed);
         self.fast_path_misses.store(0, Relaxed);
     }
 }
@@ -226,15 +206,16 @@ impl ReceivedType {
 fn read_by_name(
     schema: &Schema,
     bytes: &[u8],
+    type_key: u64,
     target: &mut dyn ReusableTarget,
 ) -> Result<Findings, Misfit> {
     let met_text = Cell::new(false);
-    let findings = read(schema, bytes, Mode::NotingTexts(&met_text), target.new_seed());
+    let findings = read(schema, bytes, Mode::NotingTexts(&met_text), type_key, target.new_seed());
 
     // `met_text` says that the sender has a string where the receiver has a type such as a uuid. That type gets to
     // parse the string only after a failure, because the binary form of a type may be a string, too.
     if findings.is_err() && met_text.get() {
-        return read(schema, bytes, Mode::ParsingTexts, target.new_seed());
+        return read(schema, bytes, Mode::ParsingTexts, type_key, target.new_seed());
     }
     findings
 }
@@ -250,12 +231,6 @@ impl<T: DeserializeOwned> ReusableTarget for Target<T> {
         *self = Target::new();
         self.seed()
     }
-}
-
-/// Decodes a message with plain postcard. Returns the value and its path.
-#[inline]
-fn decode_plain<T: DeserializeOwned>(bytes: &[u8]) -> Option<(T, u64)> {
-    decode(bytes).map(|(value, path)| (value, path.get()))
 }
 
 /// Decodes a message that begins with its schema.
@@ -276,7 +251,7 @@ pub(crate) fn decode_start<T: DeserializeOwned>(
 ) -> Result<T, Misfit> {
     let schema = InlineSchema::new(schema)?.received.schema.into_inner();
     let mut target = Target::new();
-    let findings = read(&schema, message, Mode::NotingTexts(&Cell::new(false)), target.seed());
+    let findings = read(&schema, message, Mode::NotingTexts(&Cell::new(false)), 0, target.seed());
 
     // If the type has made its value, an error can only be about the rest of the message.
     target.into_value().map_err(|no_value| findings.err().unwrap_or(no_value))

@@ -3,16 +3,17 @@
 //! A schema is kept as a *log*: its encoded entries, to which learning only appends. A receiver that has the first
 //! bytes of the log therefore needs only the rest. This log has nothing to do with that of Raft.
 //!
-//! Learning from a value is slow, so it is done once for each *shape*: the hash of a value's serialize calls, which the
-//! encoder computes anyway. `Some(1)` and `Some(2)` have the same shape, and `None` has another. If no schema can
-//! describe a type, all its later messages use the *names encoding*, in which each message describes itself.
+//! Learning from a value is slow, so it is done only for a value with a new [branch](crate::codec::branch), such as the
+//! first `Some` of a field. If no schema can describe a type, all its later messages use the *names encoding*, in which
+//! each message describes itself.
 
 use std::{
     any::TypeId,
     collections::HashMap,
+    fmt,
     sync::{
         Arc, LazyLock,
-        atomic::{AtomicBool, Ordering},
+        atomic::{self, AtomicBool, AtomicU64, Ordering},
     },
 };
 
@@ -22,10 +23,16 @@ use super::{
     DecodeSlot, InlineSchema, MAX_SCHEMA_BYTES, MESSAGE_TYPE, Misfit, Node, Serializable,
     learn::Learner,
 };
-use crate::{base::environment, codec::EncodeError};
+use crate::{
+    base::environment,
+    codec::{
+        EncodeError,
+        branch::{Branches, KnownBranches},
+    },
+};
 
-/// The maximum number of cached shapes per type. A value with any other shape is traversed again on every send.
-const MAX_CACHED_SHAPES: usize = 4096;
+/// This bit is set in the shape of a value that has a new branch. No length of a log has it.
+const HAS_NEW_BRANCH: u64 = 1 << 63;
 
 /// The types that this process has sent. Each is learned once, for all receivers.
 static TYPES: LazyLock<Types> = LazyLock::new(Types::default);
@@ -36,6 +43,10 @@ type Types = RwLock<HashMap<TypeId, Arc<SentSchema>>>;
 #[derive(Default)]
 pub(crate) struct SentSchema {
     learned: Mutex<Learned>,
+    /// The branches of the values that were learned from.
+    branches: KnownBranches,
+    /// The length of a prefix of the log that describes all of `branches`.
+    described_len: AtomicU64,
     /// Messages of this type use the names encoding, because the serialize calls of its values vary.
     is_named: AtomicBool,
 }
@@ -49,8 +60,6 @@ struct Learned {
     log: Vec<u8>,
     /// The learner knows more than fits into the log.
     is_too_large: bool,
-    /// Maps each shape that the log fully describes to the length of the log prefix that it needs.
-    shapes: HashMap<u64, usize>,
 }
 
 impl SentSchema {
@@ -83,6 +92,30 @@ impl SentSchema {
         self.is_named.load(Ordering::Relaxed)
     }
 
+    #[inline(always)]
+    pub(in crate::codec) fn branches(&self) -> &KnownBranches {
+        &self.branches
+    }
+
+    /// Returns the *shape* of an encoded value: a number that is never 0, and is equal only for values that need the
+    /// same part of the log. It is the length of the log if all branches of the value are known, so that it changes
+    /// only when the schema does. Otherwise it is a hash of the branches.
+    #[inline(always)]
+    pub(in crate::codec) fn shape_of(&self, branches: &Branches<'_>) -> u64 {
+        if !branches.are_all_known() {
+            return branches.hash() | HAS_NEW_BRANCH;
+        }
+
+        // Pairs with the fence in `log_len_for`: whoever has seen a branch also sees a length that describes it.
+        atomic::fence(Ordering::Acquire);
+        self.described_len.load(Ordering::Relaxed)
+    }
+
+    /// Returns whether the schema described a value of this shape already when that was encoded.
+    pub(crate) fn is_known_shape(shape: u64) -> bool {
+        shape & HAS_NEW_BRANCH == 0
+    }
+
     /// Returns how many bytes of the log a receiver needs to decode a value of this shape. Learns from the value if the
     /// shape is new. If that fails, switches the type to the names encoding for good, and returns the reason.
     pub(crate) fn log_len_for(
@@ -90,21 +123,17 @@ impl SentSchema {
         value: &dyn Serializable,
         shape: u64,
     ) -> Result<usize, EncodeError> {
-        let mut learned = self.learned.lock();
-        if let Some(log_len) = learned.shapes.get(&shape) {
-            return Ok(*log_len);
+        if Self::is_known_shape(shape) {
+            return Ok(shape as usize);
         }
 
-        let log_len = match learned.learn(value, shape) {
-            Ok(log_len) => log_len,
-            Err(why) => {
-                self.switch_to_names();
-                return Err(why);
-            }
-        };
-        if learned.shapes.len() < MAX_CACHED_SHAPES {
-            learned.shapes.insert(shape, log_len);
-        }
+        let mut learned = self.learned.lock();
+        let branches = learned.learn(value, shape).inspect_err(|_| self.switch_to_names())?;
+        let log_len = learned.log.len();
+
+        self.described_len.store(log_len as u64, Ordering::Relaxed);
+        atomic::fence(Ordering::Release);
+        self.branches.extend(&branches);
         Ok(log_len)
     }
 
@@ -129,6 +158,12 @@ impl SentSchema {
     }
 }
 
+impl fmt::Debug for SentSchema {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("SentSchema").finish_non_exhaustive()
+    }
+}
+
 /// Calls `access` with the types of the running process, which may be a simulated one.
 fn with_types<T>(access: impl FnOnce(&Types) -> T) -> T {
     let Some(environment) = environment::current() else {
@@ -141,10 +176,14 @@ fn with_types<T>(access: impl FnOnce(&Types) -> T) -> T {
 }
 
 impl Learned {
-    /// Extends the log from a value of this shape. Returns the new length of the log.
-    fn learn(&mut self, value: &dyn Serializable, shape: u64) -> Result<usize, EncodeError> {
+    /// Extends the log from a value of this shape. Returns the branches of the value.
+    fn learn(
+        &mut self,
+        value: &dyn Serializable,
+        shape: u64,
+    ) -> Result<Branches<'static>, EncodeError> {
         let learned = self.learner.learn(value);
-        let (entries, learned_shape) = learned.map_err(|why| EncodeError::NeedsNames(why.0))?;
+        let (entries, branches) = learned.map_err(|why| EncodeError::NeedsNames(why.0))?;
 
         let old_len = self.log.len();
         for entry in &entries {
@@ -163,10 +202,10 @@ impl Learned {
 
         // The value was serialized twice: to encode it, and to learn from it. If the two shapes differ, the learned
         // schema does not describe the encoded message.
-        if learned_shape.get() != shape {
+        if (branches.hash() | HAS_NEW_BRANCH) != shape {
             return Err(EncodeError::NeedsNames("its `Serialize` makes other calls each time"));
         }
-        Ok(self.log.len())
+        Ok(branches)
     }
 }
 
@@ -197,7 +236,7 @@ impl Described {
     /// Encodes a value with postcard, and extends the schema if it does not describe the value yet.
     fn with_postcard(value: &dyn Serializable, schema: &SentSchema) -> Result<Self, EncodeError> {
         let mut message = Vec::new();
-        let shape = value.write_plain(&mut message)?;
+        let shape = value.write_plain(&mut message, schema)?;
         // This call is made for its learning. The length is not needed, because the whole log goes with the message.
         schema.log_len_for(value, shape)?;
         Ok(schema.describe(message))

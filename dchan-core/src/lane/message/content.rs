@@ -40,13 +40,17 @@ pub(crate) enum Encoding {
 pub(crate) trait Encodable: Serializable {
     /// Identifies the type.
     fn sent_type(&self) -> TypeId;
-    /// Appends the value to a lane with postcard, and returns its shape.
-    fn encode_into(&self, writer: &mut RecordWriter<'_>) -> Result<u64, EncodeError>;
+    /// Appends the value to a lane with postcard, and returns its shape. `schema` is that of its type.
+    fn encode_into(
+        &self,
+        writer: &mut RecordWriter<'_>,
+        schema: &SentSchema,
+    ) -> Result<u64, EncodeError>;
 }
 
 /// Information about a value that was encoded into a lane.
 pub(crate) struct Encoded {
-    /// Values with the same calls of `serde` have the same shape.
+    /// Values with the same shape need the same part of the schema.
     pub(crate) shape: u64,
     /// Objects in the value that learn the outcome of its message. `None` if there are none.
     pub(crate) passed: Option<Box<PassedObjects>>,
@@ -56,8 +60,12 @@ pub(crate) struct Encoded {
 pub(crate) trait ErasedValue: Send {
     /// The value itself.
     fn value(&self) -> &dyn Encodable;
-    /// Encodes the value into a lane.
-    fn encode(&self, writer: &mut RecordWriter<'_>) -> Result<Encoded, EncodeError>;
+    /// Encodes the value into a lane. `schema` is that of its type.
+    fn encode(
+        &self,
+        writer: &mut RecordWriter<'_>,
+        schema: &SentSchema,
+    ) -> Result<Encoded, EncodeError>;
     /// How many bytes of the type's schema a receiver must know to read the value, whose shape is `shape`.
     fn log_len_for(&self, shape: u64) -> Result<usize, EncodeError>;
     /// Encodes the value behind its schema, and with names if its type needs them. Returns the

@@ -8,8 +8,8 @@
 //! - A lane *accepts* a new message, and *adopts* one from the router's backlog, which was counted as accepted before.
 //! - The *block* is the encoding of the receiver's part of `Meta`. A *restricted* message may not go to every receiver,
 //!   or is on its last attempt.
-//! - A *shape* is a fingerprint of the serde calls of a value. For a new shape, `log_len_for` returns how many bytes of
-//!   the type's schema the receiver must know.
+//! - Values with the same *shape* need the same part of the schema. For a new shape, `log_len_for` returns how many
+//!   bytes of the type's schema the receiver must know.
 //! - A *shared* message is a broadcast that was encoded once for all lanes.
 //! - *Passed* objects are the senders of private channels inside a message, which must learn its outcome.
 
@@ -22,7 +22,7 @@ use super::{
     types::{LastShape, SentTypes},
 };
 use crate::{
-    codec::EncodeError,
+    codec::{EncodeError, schema::SentSchema},
     lane::{
         ByNumber, Content, EncodeFault, Encoding, Key, Message, Meta, Outcome, PassedObjects,
         ReceiptCell, RecordWriter, SharedMessage, Volume, send_buffer::SentFrame,
@@ -58,16 +58,17 @@ impl Outbound {
         Ok(())
     }
 
-    /// As [`accept`](Self::accept), for an `encode` that returns the [shape](super::types) of the message. If the shape
-    /// is new, `log_len_for` is called, and returns how many bytes of the schema the receiver must know. If the lane
-    /// then [has an update](Self::has_schema_update), the caller must [announce it](Self::announce_schema_update).
+    /// As [`accept`](Self::accept), for an `encode` that gets the schema of the announced type, and returns the
+    /// [shape](super::types) of the message. If the shape is new, `log_len_for` is called, and returns how many bytes
+    /// of the schema the receiver must know. If the lane then [has an update](Self::has_schema_update), the caller must
+    /// [announce it](Self::announce_schema_update).
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn accept_shaped(
         &mut self,
         flags: Flags,
         meta: Option<&mut Meta>,
         max: u64,
-        encode: impl FnOnce(&mut RecordWriter<'_>) -> Result<u64, EncodeError>,
+        encode: impl FnOnce(&mut RecordWriter<'_>, &SentSchema) -> Result<u64, EncodeError>,
         log_len_for: impl FnOnce(u64) -> Result<usize, EncodeError>,
     ) -> Result<(), EncodeFault> {
         self.append(
@@ -76,7 +77,7 @@ impl Outbound {
             max,
             #[cfg_attr(not(debug_assertions), inline(always))]
             |writer, last_shape, types| {
-                let shape = encode(writer)?;
+                let shape = encode(writer, last_shape.schema())?;
                 if last_shape.differs_from(shape) {
                     types.on_shape(last_shape, shape, log_len_for)
                 } else {
@@ -160,9 +161,12 @@ impl Outbound {
                 Ok(())
             }
             Content::Value(value) => {
-                let encoded = value.encode(writer)?;
+                let encoded = value.encode(writer, last_shape.schema())?;
                 passed = encoded.passed;
-                types.on_shape(last_shape, encoded.shape, |shape| value.log_len_for(shape))
+                if last_shape.differs_from(encoded.shape) {
+                    types.on_shape(last_shape, encoded.shape, |shape| value.log_len_for(shape))?;
+                }
+                Ok(())
             }
         })?;
 

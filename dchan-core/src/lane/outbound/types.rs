@@ -6,9 +6,8 @@
 //! following messages until another one is announced. A message carries its own schema if its type needs field names,
 //! or if the lane has used up its [`TypeSchema::MAX_TYPES`] type numbers.
 //!
-//!
-//! The *shape* of a message is a fingerprint of the serde calls that encode it. Only a message with a new shape can
-//! need more of the schema. The entries of the schema that the receiver lacks for it are a *schema update*. A
+//! The *shape* of a message is a number that the encoder returns. Only a message with another shape than the one before
+//! can need more of the schema. The entries of the schema that the receiver lacks for it are a *schema update*. A
 //! *described* message is one that begins with its own schema.
 //!
 //! The *last type* is that of the newest message; a message of the same type needs no announcement. An announcement
@@ -16,7 +15,7 @@
 //! the message is accepted. A lane also remembers the type of each unsettled message, in *runs*, so that a message
 //! which leaves can be described to its next receiver.
 
-use std::{any::TypeId, collections::VecDeque};
+use std::{any::TypeId, collections::VecDeque, sync::Arc};
 
 use bytes::Bytes;
 
@@ -26,11 +25,6 @@ use crate::{
     lane::{Content, Encoding},
     wire::{LaneFrame, TypeSchema},
 };
-
-/// The number of shapes that a lane remembers for its last type. It is a power of two.
-const CACHED_SHAPES: usize = 8;
-/// The shift that leaves those upper bits of a shape that are its index in the cache.
-const SHAPE_INDEX_SHIFT: u32 = u64::BITS - CACHED_SHAPES.ilog2();
 
 // These types exist only for their `TypeId`, which differs from that of every message. The functions that return the
 // ids say what each one stands for.
@@ -47,9 +41,6 @@ pub(super) struct SentTypes {
     /// The types of the unsettled messages, run-length encoded: the number of the first message of each run, and its
     /// type.
     runs: VecDeque<(u64, TypeId)>,
-    /// A cache of the shapes of the last type for which the receiver knows enough of the schema. 0, which is no shape,
-    /// marks an empty entry.
-    known_shapes: [u64; CACHED_SHAPES],
     /// How many bytes of the schema of the last type the receiver must know after the next announcement. `usize::MAX`
     /// stands for all of it.
     needed_schema_len: usize,
@@ -65,9 +56,11 @@ struct AnnouncedType {
 }
 
 /// The shape of the message that was accepted last.
-#[derive(Debug, Default)]
-#[cfg_attr(test, derive(Clone, Hash))]
+#[derive(Debug)]
+#[cfg_attr(test, derive(Clone))]
 pub(super) struct LastShape {
+    /// The schema of the type that was announced last. The encoder needs it for each message.
+    schema: Arc<SentSchema>,
     /// 0, which is no shape, until a message of the last type has been encoded.
     shape: u64,
     /// The schema may have to be extended before that message.
@@ -75,9 +68,26 @@ pub(super) struct LastShape {
 }
 
 impl LastShape {
+    pub(super) fn new(type_id: TypeId) -> Self {
+        Self { schema: SentSchema::of(type_id), shape: 0, has_schema_update: false }
+    }
+
+    #[inline]
+    pub(super) fn schema(&self) -> &SentSchema {
+        &self.schema
+    }
+
     #[inline]
     pub(super) fn differs_from(&self, shape: u64) -> bool {
         self.shape != shape
+    }
+}
+
+/// Leaves out the schema, which all lanes share.
+#[cfg(test)]
+impl std::hash::Hash for LastShape {
+    fn hash<H: std::hash::Hasher>(&self, state: &mut H) {
+        (self.shape, self.has_schema_update).hash(state);
     }
 }
 
@@ -92,8 +102,8 @@ impl SentTypes {
         TypeId::of::<UnknownType>()
     }
 
-    /// Handles a message whose shape differs from that of the last message. If the shape is not cached, `log_len_for`
-    /// is called, and returns how many bytes of the schema the receiver must know.
+    /// Handles a message whose shape differs from that of the last message. `log_len_for` returns how many
+    /// bytes of the schema the receiver must know.
     #[cold]
     pub(super) fn on_shape(
         &mut self,
@@ -101,14 +111,10 @@ impl SentTypes {
         shape: u64,
         log_len_for: impl FnOnce(u64) -> Result<usize, EncodeError>,
     ) -> Result<(), EncodeError> {
-        let index = (shape >> SHAPE_INDEX_SHIFT) as usize;
-        if self.known_shapes[index] != shape {
-            let needed_len = log_len_for(shape)?;
-            self.needed_schema_len = self.needed_schema_len.max(needed_len);
-            self.known_shapes[index] = shape;
-            last.has_schema_update = true;
-        }
+        let needed_len = log_len_for(shape)?;
+        self.needed_schema_len = self.needed_schema_len.max(needed_len);
 
+        last.has_schema_update = true;
         last.shape = shape;
         Ok(())
     }
@@ -148,8 +154,7 @@ impl Outbound {
     #[cold]
     pub(crate) fn begin_type(&mut self, type_id: TypeId) {
         // Shapes say nothing about another type.
-        self.last_shape = LastShape::default();
-        self.types.known_shapes = [0; CACHED_SHAPES];
+        self.last_shape = LastShape::new(type_id);
         self.types.needed_schema_len = 0;
 
         let frame = if type_id == Self::described_type() {

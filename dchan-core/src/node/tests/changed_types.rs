@@ -4,6 +4,7 @@ mod dynamic;
 mod generated;
 mod generator;
 mod limits;
+mod long_lanes;
 mod replaced_fields;
 
 use std::{collections::BTreeMap, fmt::Debug};

@@ -3,7 +3,7 @@
 //! Each lane then holds only a slice of the shared bytes. The router's [`Source`] decides whether those travel directly
 //! or through a tree of relays (see `docs/internals/protocol/broadcasts.md#streams-and-trees`).
 //!
-//! A value's *shape* is a fingerprint of the serde calls that encode it. A lane uses it to find out whether its
+//! A value's *shape* is a number that says which part of the schema it needs. A lane uses it to find out whether its
 //! receiver needs more of the type's schema. A type that postcard cannot represent is *named*: written with field
 //! names. Its messages are *described*, which means that each begins with its own schema and needs no shape.
 
@@ -12,13 +12,14 @@ use std::{collections::BTreeSet, sync::Arc};
 use super::marked;
 use crate::{
     LaneId,
+    codec::schema::SentSchema,
     lane::{CopyMark, Encodable, Outbound, SharedEncoder, SharedMessage},
     peers::{OutLaneState, Source},
     router::{
         admission::on_filled_frame,
         encode::{encode_for_all, log_len_for},
         lanes::Lanes,
-        selection::{Outgoing, is_named, try_begin_type},
+        selection::{Outgoing, try_begin_type},
     },
     wire::{CHUNK, FilterNote},
 };
@@ -108,10 +109,11 @@ impl Sharing {
         }
 
         let meta = marked(message, mark, None);
-        let is_described = is_named(value.sent_type());
+        let schema = SentSchema::of(value.sent_type());
+        let is_described = schema.is_named();
         let mut shape = None;
         let encoded = self.encoder.encode(meta.as_ref(), (bytes.into(), max_message), |writer| {
-            shape = encode_for_all(value, is_described, writer)?;
+            shape = encode_for_all(value, is_described, writer, &schema)?;
             Ok(())
         });
         let encoded = encoded.ok()?;

@@ -10,7 +10,7 @@
 //! A `Claim` says which credit the sender may use. A *hash slot* is a group of keys that have the same receiver.
 //!
 //! A lane to another process announces the *schema* of a type once, under a number, and extends it when a value has a
-//! new *shape*, which is a fingerprint of its serde calls. A *described* message begins with its own schema instead.
+//! new *shape*, which says what it needs of the schema. A *described* message begins with its own schema instead.
 //! That is so if the lane has used up its numbers, or if postcard cannot represent the type, which is then written
 //! *with names*.
 
@@ -182,8 +182,8 @@ impl LaneWriter {
             meta.as_deref_mut(),
             self.max_message,
             #[cfg_attr(not(debug_assertions), inline(always))]
-            |writer| {
-                let encoded = encode(value, writer)?;
+            |writer, schema| {
+                let encoded = encode(value, writer, schema)?;
                 passed = encoded.passed;
                 Ok(encoded.shape)
             },
@@ -275,7 +275,7 @@ pub(in crate::router) fn try_begin_type(out: &mut OutLaneState, value: &dyn Enco
 
 /// Whether this process writes the values of a type with names.
 #[cold]
-pub(in crate::router) fn is_named(sent_type: TypeId) -> bool {
+fn is_named(sent_type: TypeId) -> bool {
     SentSchema::find(sent_type).is_some_and(|schema| schema.is_named())
 }
 

@@ -12,8 +12,9 @@ use serde::ser::{
 
 use super::{LEFT_OUT, Learner, NeedsNames, SEVERAL_KINDS};
 use crate::codec::{
+    branch::Place,
     schema::{Id, Node},
-    shape::{self, Sequence, Shape},
+    shape::{self, CONTENT, KEY, Shape},
 };
 
 /// The fields of a struct or a tuple.
@@ -21,6 +22,7 @@ pub(in crate::codec::schema) struct Parts<'a> {
     learner: &'a mut Learner,
     /// The node of the struct or tuple.
     id: Id,
+    place: Place,
     /// The index of the next field.
     at: usize,
     /// The number of fields that the value has declared.
@@ -33,10 +35,10 @@ pub(in crate::codec::schema) struct Elements<'a> {
     pub(super) learner: &'a mut Learner,
     /// The node of the list or map.
     pub(super) id: Id,
-    pub(super) shape: shape::Parts,
-    pub(super) elements: Sequence,
-    /// The shape of the last key.
-    pub(super) key_shape: u64,
+    pub(super) place: Place,
+    /// The shapes of the last key, and of the last element or value. 0 before the first.
+    pub(super) last_key: u64,
+    pub(super) last_content: u64,
 }
 
 impl SerializeSeq for Elements<'_> {
@@ -53,14 +55,15 @@ impl SerializeSeq for Elements<'_> {
             }
         };
 
-        let element_shape = self.learner.learn_part(element_id, value)?;
-        self.elements.add(element_shape.get());
+        let place = self.place.inner(CONTENT);
+        let shape = self.learner.learn_part(element_id, place, value)?;
+        self.learner.branches.add_element(place, shape.get(), &mut self.last_content);
         Ok(())
     }
 
     fn end(self) -> Result<Shape, NeedsNames> {
         self.learner.depth += 1;
-        Ok(self.shape.with_elements(&self.elements).end())
+        Ok(Shape::LIST)
     }
 }
 
@@ -80,7 +83,9 @@ impl SerializeMap for Elements<'_> {
             }
         };
 
-        self.key_shape = self.learner.learn_part(key_id, key)?.get();
+        let place = self.place.inner(KEY);
+        let shape = self.learner.learn_part(key_id, place, key)?;
+        self.learner.branches.add_element(place, shape.get(), &mut self.last_key);
         Ok(())
     }
 
@@ -95,20 +100,27 @@ impl SerializeMap for Elements<'_> {
             self.learner.set(self.id, Node::Map(Some((key_id, value_id))));
         }
 
-        let value_shape = self.learner.learn_part(value_id, value)?;
-        self.elements.add_entry(self.key_shape, value_shape);
+        let place = self.place.inner(CONTENT);
+        let shape = self.learner.learn_part(value_id, place, value)?;
+        self.learner.branches.add_element(place, shape.get(), &mut self.last_content);
         Ok(())
     }
 
     fn end(self) -> Result<Shape, NeedsNames> {
         self.learner.depth += 1;
-        Ok(self.shape.with_elements(&self.elements).end())
+        Ok(Shape::MAP)
     }
 }
 
 impl<'a> Parts<'a> {
-    pub(super) fn new(learner: &'a mut Learner, id: Id, len: usize, shape: shape::Parts) -> Self {
-        Self { learner, id, at: 0, len, shape }
+    pub(super) fn new(
+        learner: &'a mut Learner,
+        id: Id,
+        place: Place,
+        len: usize,
+        shape: shape::Parts,
+    ) -> Self {
+        Self { learner, id, place, at: 0, len, shape }
     }
 
     /// Learns from the next field. `name` is `None` for a tuple field.
@@ -138,7 +150,7 @@ impl<'a> Parts<'a> {
             None => self.add_field::<T>(name)?,
         };
 
-        let field_shape = self.learner.learn_part(id, value)?;
+        let field_shape = self.learner.learn_part(id, self.place.inner(at as u64), value)?;
         if let Some(name) = name {
             self.shape = self.shape.with_name(name);
         }
@@ -162,7 +174,7 @@ impl<'a> Parts<'a> {
     }
 
     /// Ends the struct or tuple. Fails if it had fewer fields than it has declared.
-    fn finish(self) -> Result<Shape, NeedsNames> {
+    fn finish(&mut self) -> Result<Shape, NeedsNames> {
         self.learner.depth += 1;
         if self.at == self.len {
             Ok(self.shape.end())
@@ -170,11 +182,17 @@ impl<'a> Parts<'a> {
             Err(SEVERAL_KINDS)
         }
     }
+
+    /// Like [`finish`](Self::finish), for the fields of a variant.
+    fn finish_variant(&mut self) -> Result<Shape, NeedsNames> {
+        self.finish()?;
+        Ok(self.learner.end_variant(self.place, self.shape))
+    }
 }
 
 /// Implements serde's traits for fields without names.
 macro_rules! parts {
-    ($($part:ident: $name:ident;)*) => {
+    ($($part:ident: $name:ident, $finish:ident;)*) => {
         $(
             impl $part for Parts<'_> {
                 type Ok = Shape;
@@ -184,8 +202,8 @@ macro_rules! parts {
                     self.learn_field(None, value)
                 }
 
-                fn end(self) -> Result<Shape, NeedsNames> {
-                    self.finish()
+                fn end(mut self) -> Result<Shape, NeedsNames> {
+                    self.$finish()
                 }
             }
         )*
@@ -193,9 +211,9 @@ macro_rules! parts {
 }
 
 parts! {
-    SerializeTuple: serialize_element;
-    SerializeTupleStruct: serialize_field;
-    SerializeTupleVariant: serialize_field;
+    SerializeTuple: serialize_element, finish;
+    SerializeTupleStruct: serialize_field, finish;
+    SerializeTupleVariant: serialize_field, finish_variant;
 }
 
 impl SerializeStruct for Parts<'_> {
@@ -219,7 +237,7 @@ impl SerializeStruct for Parts<'_> {
         Err(LEFT_OUT)
     }
 
-    fn end(self) -> Result<Shape, NeedsNames> {
+    fn end(mut self) -> Result<Shape, NeedsNames> {
         self.finish()
     }
 }
@@ -240,7 +258,7 @@ impl SerializeStructVariant for Parts<'_> {
         Err(LEFT_OUT)
     }
 
-    fn end(self) -> Result<Shape, NeedsNames> {
-        self.finish()
+    fn end(mut self) -> Result<Shape, NeedsNames> {
+        self.finish_variant()
     }
 }

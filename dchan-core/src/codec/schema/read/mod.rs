@@ -57,7 +57,7 @@ pub(super) struct Findings {
     pub(super) is_plain: bool,
     /// The message had no `None`, empty collection or enum, so other messages of the type cannot have additional parts.
     pub(super) covers_schema: bool,
-    /// The path through the receiver's type.
+    /// The hash of all branches of the path through the receiver's type.
     pub(super) path: u64,
 }
 
@@ -70,14 +70,15 @@ pub(super) enum Mode<'a> {
     ParsingTexts,
 }
 
-/// Reads a message into `seed`.
+/// Reads a message into `seed`. `type_key` only affects the path.
 pub(super) fn read(
     schema: &Schema,
     bytes: &[u8],
     mode: Mode<'_>,
+    type_key: u64,
     seed: &mut dyn OwnedSeed,
 ) -> Result<Findings, Misfit> {
-    let walk = Walk::default();
+    let walk = Walk::new(type_key);
     let mut input = Input::new(schema, bytes, mode, &walk);
 
     let depth = Cell::new(MAX_DEPTH);
@@ -89,7 +90,7 @@ pub(super) fn read(
         return misfit("the message is longer than its type");
     }
 
-    let path = walk.path.get().get();
+    let path = walk.path.into_inner().into_branches().hash();
     Ok(Findings { is_plain, covers_schema, path })
 }
 

@@ -8,7 +8,10 @@
 //! which gets a deserializer. [`Tracked`] wraps each of them in turn, and so sees every call at any depth. It must add
 //! the same steps as `codec/de.rs`, or plain postcard would never be verified.
 
-use std::{cell::Cell, fmt};
+use std::{
+    cell::{Cell, RefCell},
+    fmt,
+};
 
 use serde::de::{
     DeserializeSeed, Deserializer, EnumAccess, Error, MapAccess, SeqAccess, VariantAccess, Visitor,
@@ -17,7 +20,6 @@ use serde::de::{
 use crate::codec::{
     MAX_PREALLOCATED_ELEMENTS,
     path::{Path, Step},
-    shape::Sequence,
 };
 
 /// Wraps a serde deserializer, visitor or accessor. Limits the nesting depth of the receiver's type and computes the
@@ -26,20 +28,21 @@ pub(super) struct Tracked<'a, I> {
     inner: I,
     /// How many more levels may be nested.
     depth: &'a Cell<u32>,
-    path: &'a Cell<Path>,
-    /// The value is a list or a map, whose length does not matter for the path.
+    path: &'a RefCell<Path<'static>>,
+    /// The value is a list or a map, whose elements are branches.
     is_list: bool,
 }
 
 /// The elements of a list or map, or the fields of a struct.
 struct Parts<'a, I> {
     access: Tracked<'a, I>,
-    /// The paths of the elements so far. Unused for a struct.
-    paths: Sequence,
+    /// The steps of the last key, and of the last element or value. 0 before the first, and unused for a struct.
+    last_key: u64,
+    last_content: u64,
 }
 
 impl<'a, I> Tracked<'a, I> {
-    pub(super) fn new(inner: I, depth: &'a Cell<u32>, path: &'a Cell<Path>) -> Self {
+    pub(super) fn new(inner: I, depth: &'a Cell<u32>, path: &'a RefCell<Path<'static>>) -> Self {
         Self { inner, depth, path, is_list: false }
     }
 
@@ -48,40 +51,43 @@ impl<'a, I> Tracked<'a, I> {
         Tracked::new(inner, self.depth, self.path)
     }
 
-    fn update_path(&self, update: impl FnOnce(&mut Path)) {
-        let mut path = self.path.get();
-        update(&mut path);
-        self.path.set(path);
+    fn update_path(&self, update: impl FnOnce(&mut Path<'static>)) {
+        update(&mut self.path.borrow_mut());
     }
 
-    /// Reads the parts of a value. Each list element gets its own path.
-    fn parts<J, R, E>(
-        &self,
-        inner: J,
-        visit: impl FnOnce(&mut Parts<'a, J>) -> Result<R, E>,
-    ) -> Result<R, E> {
+    /// Reads the parts of a value.
+    fn parts<J, R>(&self, inner: J, visit: impl FnOnce(&mut Parts<'a, J>) -> R) -> R {
         let access = Tracked { is_list: self.is_list, ..self.wrap(inner) };
-        let mut parts = Parts { access, paths: Sequence::default() };
+        let mut parts = Parts { access, last_key: 0, last_content: 0 };
         if !self.is_list {
             return visit(&mut parts);
         }
 
-        let outer_path = self.path.replace(Path::START);
-        let value = visit(&mut parts)?;
-        self.path.set(outer_path);
-        self.update_path(|path| path.add_elements(&parts.paths));
-        Ok(value)
+        let outer = self.path.borrow_mut().enter();
+        let value = visit(&mut parts);
+        self.path.borrow_mut().leave(outer);
+        value
     }
 }
 
 impl<I> Parts<'_, I> {
-    /// Ends an element of a list or an entry of a map, and starts a new path for the next.
-    fn end_element(&mut self) {
+    /// Ends an element of a list or a value of a map.
+    fn end_content(&mut self) {
         if self.access.is_list {
-            let element_path = self.access.path.replace(Path::START);
-            self.paths.add(element_path.get());
+            self.access.path.borrow_mut().end_element(&mut self.last_content);
         }
     }
+}
+
+/// Reads the content of an option or enum, which is a branch.
+fn branch<R>(path: &RefCell<Path<'static>>, visit: impl FnOnce() -> R) -> R {
+    let outer = path.borrow_mut().enter();
+    let value = visit();
+
+    let mut path = path.borrow_mut();
+    path.end_branch();
+    path.leave(outer);
+    value
 }
 
 /// Implements the methods for primitive values, each with the [`Step`] that it adds to the path.
@@ -148,8 +154,7 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Tracked<'_, D> {
         // Plain postcard does not support these two, so they have no step.
         deserialize_any() |_path| {}, is_list: false;
         deserialize_ignored_any() |_path| {}, is_list: false;
-        // `visit_none` or `visit_some` adds the step.
-        deserialize_option() |_path| {}, is_list: false;
+        deserialize_option() |path| path.add(Step::Option), is_list: false;
         deserialize_seq() |path| path.add(Step::List), is_list: true;
         deserialize_map() |path| path.add(Step::Map), is_list: true;
         deserialize_newtype_struct(name: &'static str) |path| path.add(Step::Newtype), is_list: false;
@@ -223,7 +228,6 @@ impl<'de, V: Visitor<'de>> Visitor<'de> for Tracked<'_, V> {
     }
 
     fn visit_none<E: Error>(self) -> Result<V::Value, E> {
-        self.update_path(|path| path.add(Step::None));
         self.inner.visit_none()
     }
 
@@ -232,9 +236,8 @@ impl<'de, V: Visitor<'de>> Visitor<'de> for Tracked<'_, V> {
     }
 
     fn visit_some<D: Deserializer<'de>>(self, some: D) -> Result<V::Value, D::Error> {
-        self.update_path(|path| path.add(Step::Some));
         let some = self.wrap(some);
-        self.inner.visit_some(some)
+        branch(self.path, || self.inner.visit_some(some))
     }
 
     fn visit_newtype_struct<D: Deserializer<'de>>(self, content: D) -> Result<V::Value, D::Error> {
@@ -257,7 +260,7 @@ impl<'de, V: Visitor<'de>> Visitor<'de> for Tracked<'_, V> {
 
     fn visit_enum<A: EnumAccess<'de>>(self, access: A) -> Result<V::Value, A::Error> {
         let access = self.wrap(access);
-        self.inner.visit_enum(access)
+        branch(self.path, || self.inner.visit_enum(access))
     }
 }
 
@@ -278,11 +281,11 @@ impl<'de, A: SeqAccess<'de>> SeqAccess<'de> for Parts<'_, A> {
         seed: T,
     ) -> Result<Option<T::Value>, A::Error> {
         let seed = self.access.wrap(seed);
-        let next = self.access.inner.next_element_seed(seed)?;
-        if next.is_some() {
-            self.end_element();
+        let next = self.access.inner.next_element_seed(seed);
+        if !matches!(next, Ok(None)) {
+            self.end_content();
         }
-        Ok(next)
+        next
     }
 
     /// Limited, as some types allocate memory for all announced elements.
@@ -300,14 +303,23 @@ impl<'de, A: MapAccess<'de>> MapAccess<'de> for Parts<'_, A> {
         seed: K,
     ) -> Result<Option<K::Value>, A::Error> {
         let seed = self.access.wrap(seed);
-        self.access.inner.next_key_seed(seed)
+        if !self.access.is_list {
+            return self.access.inner.next_key_seed(seed);
+        }
+
+        self.access.update_path(|path| path.add(Step::Key));
+        let key = self.access.inner.next_key_seed(seed);
+        if !matches!(key, Ok(None)) {
+            self.access.path.borrow_mut().end_element(&mut self.last_key);
+        }
+        key
     }
 
     fn next_value_seed<T: DeserializeSeed<'de>>(&mut self, seed: T) -> Result<T::Value, A::Error> {
         let seed = self.access.wrap(seed);
-        let value = self.access.inner.next_value_seed(seed)?;
-        self.end_element();
-        Ok(value)
+        let value = self.access.inner.next_value_seed(seed);
+        self.end_content();
+        value
     }
 
     /// Limited, as some types allocate memory for all announced entries.

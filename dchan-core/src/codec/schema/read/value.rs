@@ -280,7 +280,11 @@ impl<'de> Deserializer<'de> for Value<'_, 'de> {
         visitor: V,
     ) -> Result<V::Value, Misfit> {
         // A newtype with this name is a signal: the receiver asks for text forms in the rest of the message.
-        self.input.prefers_texts |= name == WITH_TEXT_FORMS;
+        if name == WITH_TEXT_FORMS {
+            self.input.prefers_texts = true;
+            // The request affects other branches, which may have been verified without it.
+            self.input.is_plain = false;
+        }
         if name != RAW_JSON {
             return visitor.visit_newtype_struct(self);
         }

@@ -75,9 +75,7 @@ impl<'de> EnumAccess<'de> for Chosen<'_, 'de> {
 
     fn variant_seed<T: DeserializeSeed<'de>>(self, seed: T) -> Result<(T::Value, Self), Misfit> {
         if let Some(number) = self.number {
-            let mut path = self.input.walk.path.get();
-            path.add_number(number);
-            self.input.walk.path.set(path);
+            self.input.walk.path.borrow_mut().add_number(number);
         }
 
         // The sender's number is offered only if it stands for the same name at the receiver.

@@ -9,6 +9,7 @@ use serde::{
 };
 
 use super::*;
+use crate::codec::encode;
 
 /// How many messages are alike before one deviates.
 const ALIKE: usize = 3000;
@@ -168,8 +169,8 @@ fn a_failure_cannot_be_ignored() {
             tuple.end()
         }
     }
-    encode_shaped(&Ignores(false), Vec::new()).unwrap();
-    encode_shaped(&Ignores(true), Vec::new()).unwrap_err();
+    encode(&Ignores(false), Vec::new()).unwrap();
+    encode(&Ignores(true), Vec::new()).unwrap_err();
 }
 
 types! {

@@ -6,6 +6,7 @@ mod damaged;
 mod deviations;
 mod from_json;
 mod lanes;
+mod mixed_lists;
 mod same_bytes;
 mod text_forms;
 mod texts;
@@ -57,7 +58,7 @@ impl Sent {
     }
 
     fn send_plain<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<Message, EncodeError> {
-        let (bytes, shape) = encode_shaped(value, Vec::new())?;
+        let (bytes, shape) = encode_shaped(value, Vec::new(), &self.schema)?;
         let needed_len = self.schema.log_len_for(&value, shape)?;
         Ok(Message { update: self.catch_up(needed_len), bytes, brings_schema: false })
     }
