@@ -8,6 +8,7 @@ mod job_rows;
 mod list;
 mod near_miss;
 mod one_job;
+mod printer;
 mod queue_rows;
 mod search;
 

@@ -14,7 +14,7 @@ use dchan_raft::internal::Replica;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    BatchCounts, JobState, QueueChange, QueueJob, QueueStatus, ScheduleStatus, SubscriptionStatus,
+    BatchCounts, JobState, QueueChange, QueueStatus, ScheduleStatus, SubscriptionStatus,
     base::content::PART_LEN,
     entry::{
         BundleId, Cursor, Event, JobNumber, Millis, NewJob, Obstacle, Origin, Outcome, PushOptions,
@@ -22,7 +22,7 @@ use crate::{
         backup::{Additions, Head, Record},
     },
     info::{
-        listed::{FoundJob, JobList, Listing},
+        listed::{Extent, FoundJob, JobList, JobView, Listing},
         selection::{Page, PageChange, PageRequest, Selection},
         status::{JobEnd, JobStatus},
     },
@@ -74,6 +74,8 @@ const MAX_TIMING_LEN: usize = 2 * MAX_NAME_LEN;
 const MAX_SCHEDULED_LEN: usize = 32 << 10;
 /// The maximum number of jobs in [`Query::Ends`] and [`Query::Loans`].
 pub(crate) const MAX_ENDS: usize = 500;
+/// The maximum number of jobs in [`Query::Contents`].
+pub(crate) const MAX_CONTENTS: usize = 1000;
 /// The maximum number of queues that get one event.
 pub(crate) const MAX_SUBSCRIBERS: usize = 256;
 
@@ -330,6 +332,12 @@ pub(crate) enum Query {
     },
     BatchCounts(JobId),
     Select(Box<PageRequest>),
+    /// The contents of the first of these jobs, as many as fit into an answer. That ends before a job with parts.
+    Contents {
+        queue: Namespace,
+        jobs: Vec<JobNumber>,
+        extent: Extent,
+    },
 }
 
 #[derive(Serialize, Deserialize)]
@@ -348,7 +356,7 @@ pub(crate) enum Answer {
     Committed,
     Queues(Vec<QueueStatus>),
     Leads,
-    Jobs(Vec<QueueJob>),
+    Jobs(Vec<JobView>),
     Status(JobStatus),
     Read(Option<ContentPart>),
     Excerpt(Option<String>),
@@ -388,6 +396,17 @@ pub(crate) enum Answer {
     Selected(Page),
     /// There is room for so many jobs. With 0, the client asks again.
     Room(usize),
+    Contents(Vec<Content>),
+}
+
+/// What the leader has read of one job.
+#[derive(Serialize, Deserialize)]
+pub(crate) enum Content {
+    /// The job is over, or is so damaged that it has no excerpt.
+    Missing,
+    Excerpt(String),
+    /// The content as it is stored.
+    Whole(Bytes),
 }
 
 /// Why some commands of a bundle have the outcome [`Outcome::Full`].
@@ -482,9 +501,9 @@ impl Request {
             | Self::BundleAhead(..)
             | Self::Outcomes(_)
             | Self::RestoreToken(_) => NodeService::QueueCommands,
-            Self::Part { .. } | Self::Backup(_) | Self::Query(Query::Select(_)) => {
-                NodeService::QueueParts
-            }
+            Self::Part { .. }
+            | Self::Backup(_)
+            | Self::Query(Query::Select(_) | Query::Contents { .. }) => NodeService::QueueParts,
             Self::Query(_) | Self::Lease(_) => NodeService::QueueQueries,
             Self::Room(_) => NodeService::QueueRoom,
         }
@@ -525,6 +544,7 @@ impl Request {
             }
             Self::Query(Query::Ends(jobs) | Query::NextEnds(jobs)) => jobs.len() <= MAX_ENDS,
             Self::Query(Query::Loans(jobs)) => jobs.len() <= MAX_ENDS,
+            Self::Query(Query::Contents { jobs, .. }) => jobs.len() <= MAX_CONTENTS,
             Self::Query(Query::Select(page)) => return page.selection.check(),
             Self::Room(request) => {
                 if request.is_topic {

@@ -304,14 +304,8 @@ pub(super) async fn warn_of_running(
         // The discard has also spared the jobs that have begun meanwhile.
         scan = scan.resume_at(bookmark.rewound().with_later_states());
     }
-    while !scan.is_over() {
-        if let Err(error) = scan.count_next().await {
-            warn!(target: TARGET, "it is unknown whether running jobs match, which a discard spares: {error}");
-            return false;
-        }
-    }
 
-    let running = scan.progress().matched as u64;
+    let running = count_spared(scan, "running jobs match, which a discard spares").await;
     if running > 0 {
         warn!(target: TARGET, "the discard spares {}: {remedy}", counted(running, "running job"));
     }
@@ -321,15 +315,8 @@ pub(super) async fn warn_of_running(
 /// Says how many failed jobs match although a retry has found none: they are follow-ups of incomplete batches. Returns
 /// whether there are any.
 async fn warn_of_held_back(client: &Client, selection: Selection) -> bool {
-    let mut scan = Scan::new(client, selection.and(Condition::State(JobState::Failed)));
-    while !scan.is_over() {
-        if let Err(error) = scan.count_next().await {
-            warn!(target: TARGET, "it is unknown whether follow-ups match, which a retry spares: {error}");
-            return false;
-        }
-    }
-
-    let held_back = scan.progress().matched as u64;
+    let scan = Scan::new(client, selection.and(Condition::State(JobState::Failed)));
+    let held_back = count_spared(scan, "follow-ups match, which a retry spares").await;
     if held_back > 0 {
         let jobs = counted(held_back, "follow-up");
         warn!(target: TARGET, "the retry spares {jobs} whose batch is incomplete: retry its members, or force it with --retry ID");
@@ -352,19 +339,24 @@ pub(super) async fn warn_of_scheduled(
         scan = scan.resume_at(bookmark.rewound());
     }
 
-    while !scan.is_over() {
-        if let Err(error) = scan.count_next().await {
-            warn!(target: TARGET, "it is unknown whether jobs match that are no retries, such as snoozed ones: {error}");
-            return false;
-        }
-    }
-
-    let scheduled = scan.progress().matched as u64;
+    let scheduled =
+        count_spared(scan, "jobs match that are no retries, such as snoozed ones").await;
     if scheduled > 0 {
         let jobs = counted(scheduled, "scheduled job");
         warn!(target: TARGET, "--run-now spares {jobs}, pushed or snoozed for later: --scheduled selects those");
     }
     scheduled > 0
+}
+
+/// Counts the matches of a scan. If that fails, warns that it is unknown `whether` there are any, and returns 0.
+async fn count_spared(mut scan: Scan<'_>, whether: &str) -> u64 {
+    while !scan.is_over() {
+        if let Err(error) = scan.count_next().await {
+            warn!(target: TARGET, "it is unknown whether {whether}: {error}");
+            return 0;
+        }
+    }
+    scan.progress().matched as u64
 }
 
 /// Returns whether a change can end a batch.

@@ -1,19 +1,21 @@
 //! Shows jobs as a table, or as JSON.
 
 use dchan::{
-    JobId, JobState, Namespace, Node, Priority, QueueJob,
+    JobId, JobState, Namespace, Node, Priority,
     internal::{name_with_addr, node_name},
 };
 use dchan_core::{
     NodeEntry,
     internal::{TextForm, escape},
 };
-use dchan_jobs::internal::{JobCause, JobView, WorkerSearch};
+use dchan_jobs::internal::{ClientError, JobCause, JobTexts, JobView, WorkerSearch};
 use serde::Serialize;
 
 use super::{format_seconds, seconds_since};
 use crate::{
+    errors::queue_failure,
     escape::{Escaped, Excerpt, Name},
+    exit::Failure,
     table::Table,
 };
 
@@ -63,18 +65,16 @@ pub(super) struct JobRow {
     worker: Option<String>,
     /// The part of the job that has the text of `--contains`.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) matched: Option<String>,
+    matched: Option<String>,
     /// The job: a text as it is, and any other value as JSON.
     text: Option<String>,
 }
 
 impl JobRow {
-    pub(super) fn new(
-        queue: &Namespace,
-        job: QueueJob,
-        text: Option<String>,
-        view: Option<&JobView>,
-    ) -> Self {
+    /// Makes a row whose text is the excerpt of the view, if that has one.
+    pub(super) fn new(queue: &Namespace, view: JobView) -> Self {
+        let loan = view.loan();
+        let JobView { job, runtime, excerpt, .. } = view;
         let priority = match job.priority {
             Priority::Normal => None,
             priority => Some(priority.to_string()),
@@ -97,12 +97,37 @@ impl JobRow {
             topic: job.topic,
             batch: job.batch.map(|id| id.to_string()),
             after_batch: job.after_batch.map(|id| id.to_string()),
-            loan: view.and_then(JobView::loan),
-            runtime: view.and_then(|view| view.runtime).map(|time| time.as_secs()),
+            loan,
+            runtime: runtime.map(|time| time.as_secs()),
             worker: None,
             matched: None,
-            text,
+            text: excerpt,
         }
+    }
+
+    /// Notes that the excerpt is the part of the job that has the text of `--contains`.
+    pub(super) fn mark_excerpt_as_match(&mut self) {
+        self.matched.clone_from(&self.text);
+    }
+
+    /// Takes the next of the `texts` as that of this job.
+    pub(super) async fn read_text(&mut self, texts: &mut JobTexts<'_>) -> Result<(), Failure> {
+        self.text = match texts.read_next().await {
+            Ok(text) => text,
+            // A damaged job cannot be read. It is listed without its payload, and has its reason.
+            Err(ClientError::Refused(_) | ClientError::TooLarge { .. })
+                if self.state == JobState::Failed =>
+            {
+                None
+            }
+            Err(error) => return Err(queue_failure(error.into())),
+        };
+        Ok(())
+    }
+
+    /// Returns the length of the text in bytes. All other fields are short.
+    pub(super) fn text_len(&self) -> usize {
+        self.text.as_ref().map_or(0, String::len)
     }
 
     /// Returns the cells of this job's row in a [`JobTable`].
@@ -136,7 +161,7 @@ impl JobRow {
         ]
     }
 
-    fn is_unreadable(&self) -> bool {
+    pub(super) fn is_unreadable(&self) -> bool {
         self.cause == Some(JobCause::Unreadable)
     }
 
@@ -188,16 +213,8 @@ pub(crate) fn name_of_worker(node: &NodeEntry) -> String {
     name_with_addr(node_name(node), node.addr.as_str())
 }
 
-/// Returns why no worker can read some of these jobs. The queue does not learn that, but the worker reports it to the overview.
-pub(super) async fn why_unreadable(
-    node: &Node,
-    queue: &Namespace,
-    rows: &[JobRow],
-) -> Option<String> {
-    if !rows.iter().any(JobRow::is_unreadable) {
-        return None;
-    }
-
+/// Returns why no worker can read some jobs of a queue. The queue does not learn that, but the worker reports it to the overview.
+pub(super) async fn why_unreadable(node: &Node, queue: &Namespace) -> Option<String> {
     // A trouble is a problem that `dchan top` would show. `on` names what it concerns, and `why` its cause.
     let troubles = node.overview().next().await.troubles;
     let channel = format!("channel/{}", queue.as_str());

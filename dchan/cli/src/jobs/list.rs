@@ -1,24 +1,35 @@
 //! Lists the first jobs in each state.
 
-use dchan::{JobState, Namespace, Node, QueueError, QueueJob, QueueStatus, internal};
-use dchan_jobs::internal::{JobView, WorkerSearch};
-use dchan_report::internal::Text;
+use dchan::{JobState, Node, QueueStatus, internal};
+use dchan_jobs::internal::{Extent, JobTexts, JobView, WorkerSearch};
+use tokio::sync::OnceCell;
 use tracing::info;
 
 use super::{
-    job_rows::{JobRow, JobTable, add_workers, explain_unreadable, why_unreadable},
-    near_miss, queue_rows,
+    job_rows::{JobRow, add_workers, explain_unreadable, why_unreadable},
+    near_miss,
+    printer::JobPrinter,
+    queue_rows,
 };
 use crate::{
-    args::JobsArgs,
-    errors::queue_failure,
-    escape::{Escaped, to_json},
-    exit::Failure,
-    log::TARGET,
-    stop::Stop,
+    args::JobsArgs, errors::queue_failure, escape::Escaped, exit::Failure, log::TARGET, stop::Stop,
 };
 
-/// Lists the jobs of a queue. As text, the list follows the queue's job counts.
+/// So many jobs are listed before their contents are read.
+const PAGE_LEN: usize = 1000;
+
+/// A list while it is being printed.
+struct List<'a> {
+    node: &'a Node,
+    queue: &'a QueueStatus,
+    args: &'a JobsArgs,
+    workers: WorkerSearch<'a>,
+    printer: JobPrinter<'a>,
+    /// It is looked up for the first job that no worker can read.
+    why_unreadable: OnceCell<Option<String>>,
+}
+
+/// Lists the jobs of a queue, and returns the rest of the text to print. As text, the list follows the queue's job counts.
 pub(super) async fn show(
     node: &Node,
     mut queue: QueueStatus,
@@ -32,89 +43,96 @@ pub(super) async fn show(
         queue.sought = 0;
     }
 
-    let mut rows = job_rows(node, &queue, args).await.map_err(queue_failure)?;
-    let has_empty_group = args.group.is_some() && rows.is_empty() && args.count > 0;
+    let printer = if args.json {
+        JobPrinter::json(stop)
+    } else {
+        let counts = queue_rows::show(node, std::slice::from_ref(&queue), false).await?;
+        JobPrinter::table(counts, stop)
+    };
+    let mut list = List {
+        node,
+        queue: &queue,
+        args,
+        workers: WorkerSearch::new(node),
+        printer,
+        why_unreadable: OnceCell::new(),
+    };
+
+    let states = match args.state {
+        Some(state) => vec![state.into()],
+        None => vec![JobState::Failed, JobState::Running, JobState::Delayed, JobState::Waiting],
+    };
+    let mut listed = 0;
+    for state in states {
+        listed += list.add_state(state).await?;
+    }
+
+    let has_empty_group = args.group.is_some() && listed == 0 && args.count > 0;
     if has_empty_group && let Some(selection) = args.selection() {
         near_miss::report(internal::queue_client(node), &selection, stop).await;
     }
 
-    let why_unreadable = why_unreadable(node, &queue.name, &rows).await;
-    add_workers(&mut WorkerSearch::new(node), &mut rows).await;
-
-    if args.json {
-        if let Some(why) = &why_unreadable {
-            explain_unreadable(&mut rows, why);
-        }
-        return Ok(to_json(&rows));
-    }
-    let mut text = queue_rows::show(node, &[queue], false).await?;
-    if !rows.is_empty() {
-        text.push('\n');
-        text += &JobTable::default().add(&rows);
-    }
-
-    if let Some(why) = &why_unreadable {
+    let mut text = list.printer.finish();
+    if let Some(Some(why)) = list.why_unreadable.get()
+        && !args.json
+    {
         text += &format!("\nWhy no worker can read them: {}\n", Escaped(why));
     }
     Ok(text)
 }
 
-/// Lists the jobs of a queue with their payloads.
-async fn job_rows(
-    node: &Node,
-    queue: &QueueStatus,
-    args: &JobsArgs,
-) -> Result<Vec<JobRow>, QueueError> {
-    let name = &queue.name;
-    let states = match args.state {
-        Some(state) => vec![state.into()],
-        None => vec![JobState::Failed, JobState::Running, JobState::Delayed, JobState::Waiting],
-    };
+impl List<'_> {
+    /// Lists up to `--count` jobs in one state, page by page. Returns their number.
+    async fn add_state(&mut self, state: JobState) -> Result<usize, Failure> {
+        let client = internal::queue_client(self.node);
+        let group = self.args.group.as_deref();
+        let count = self.args.count;
 
-    let mut rows = Vec::new();
-    for state in states {
-        let jobs = jobs_in_state(node, name, state, args).await?;
-        let total = count_in(queue, state);
-        if !jobs.is_empty() && jobs.len() == args.count && total > args.count {
+        let mut listed = 0;
+        let mut after = None;
+        while listed < count {
+            let most = PAGE_LEN.min(count - listed);
+            let page = client.views_of(&self.queue.name, group, state, after, most).await;
+            let page = page.map_err(|error| queue_failure(error.into()))?;
+
+            let is_last = page.len() < most;
+            listed += page.len();
+            after = page.last().map(|view| view.job.number);
+            self.add_page(page).await?;
+            if is_last {
+                return Ok(listed);
+            }
+        }
+
+        let total = count_in(self.queue, state);
+        if count > 0 && total > count {
             let state = format!("{state:?}").to_lowercase();
-            info!(target: TARGET, "--count limits the list to {} of {total} {state} jobs", args.count);
+            info!(target: TARGET, "--count limits the list to {count} of {total} {state} jobs");
+        }
+        Ok(listed)
+    }
+
+    /// Prints jobs with their workers and their payloads: the whole for JSON, and the beginning for a table.
+    async fn add_page(&mut self, views: Vec<JobView>) -> Result<(), Failure> {
+        let name = &self.queue.name;
+        let extent = if self.args.json { Extent::Whole } else { Extent::Excerpt };
+        let mut texts = JobTexts::new(internal::queue_client(self.node), name, &views, extent);
+
+        let mut rows: Vec<_> = views.into_iter().map(|view| JobRow::new(name, view)).collect();
+        add_workers(&mut self.workers, &mut rows).await;
+        if rows.iter().any(JobRow::is_unreadable) {
+            let why = self.why_unreadable.get_or_init(|| why_unreadable(self.node, name)).await;
+            if let Some(why) = why {
+                explain_unreadable(&mut rows, why);
+            }
         }
 
-        for job in jobs {
-            let text = payload(node, name, &job, args.json).await?;
-            let view = view_if_running(node, name, &job).await?;
-            rows.push(JobRow::new(name, job, text, view.as_ref()));
+        for mut row in rows {
+            row.read_text(&mut texts).await?;
+            self.printer.add(row).await?;
         }
+        Ok(())
     }
-    Ok(rows)
-}
-
-/// Fetches up to `--count` jobs in one state, page by page.
-async fn jobs_in_state(
-    node: &Node,
-    name: &Namespace,
-    state: JobState,
-    args: &JobsArgs,
-) -> Result<Vec<QueueJob>, QueueError> {
-    let mut jobs = Vec::new();
-    while jobs.len() < args.count {
-        let after = jobs.last();
-        let most = args.count - jobs.len();
-        let page = match &args.group {
-            Some(group) => {
-                internal::unopened(node, name).group(group).jobs(state, after, most).await?
-            }
-            None => {
-                let after = after.map(|job| job.number);
-                internal::queue_client(node).jobs(name, state, after, most).await?
-            }
-        };
-        if page.is_empty() {
-            break;
-        }
-        jobs.extend(page);
-    }
-    Ok(jobs)
 }
 
 fn count_in(queue: &QueueStatus, state: JobState) -> usize {
@@ -126,54 +144,4 @@ fn count_in(queue: &QueueStatus, state: JobState) -> usize {
         JobState::Failed => counts.failed,
         _ => 0,
     }
-}
-
-/// Returns what the leader knows of a running job, such as its runtime.
-async fn view_if_running(
-    node: &Node,
-    queue: &Namespace,
-    job: &QueueJob,
-) -> Result<Option<JobView>, QueueError> {
-    if job.state != JobState::Running {
-        return Ok(None);
-    }
-
-    let mut found = internal::queue_client(node).find(Some(queue.clone()), job.id).await?;
-    Ok(found.pop().and_then(|found| found.view))
-}
-
-/// Reads the payload of a job as text: the whole for JSON, and its beginning for a table.
-pub(super) async fn payload(
-    node: &Node,
-    queue: &Namespace,
-    job: &QueueJob,
-    as_json: bool,
-) -> Result<Option<String>, QueueError> {
-    let read = if as_json {
-        read_payload(node, queue, job).await
-    } else {
-        internal::queue_client(node)
-            .excerpt(queue, job.id)
-            .await
-            .map_err(QueueError::from)
-    };
-
-    match read {
-        // A damaged job cannot be read. It is listed without its payload, and has its reason.
-        Err(QueueError::Refused(_)) if job.state == JobState::Failed => Ok(None),
-        read => read,
-    }
-}
-
-/// Reads the whole payload of a job as text. Returns `None` if the job is gone, or cannot be shown as text.
-async fn read_payload(
-    node: &Node,
-    queue: &Namespace,
-    job: &QueueJob,
-) -> Result<Option<String>, QueueError> {
-    let Some((_headers, message)) = internal::queue_client(node).read(queue, job.id).await? else {
-        return Ok(None);
-    };
-    let text = message.read::<Text>().ok();
-    Ok(text.map(|text| String::from_utf8_lossy(&text).into_owned()))
 }

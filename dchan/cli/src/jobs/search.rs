@@ -1,7 +1,9 @@
 //! Lists or counts the jobs of a selection. Nothing here changes a job.
 
+use std::vec;
+
 use dchan::{Namespace, Node, internal};
-use dchan_jobs::internal::{Change, Condition, Scan, Selection, WorkerSearch};
+use dchan_jobs::internal::{Change, Condition, Extent, JobTexts, Scan, Selection, WorkerSearch};
 use serde::Serialize;
 use tracing::info;
 
@@ -11,18 +13,12 @@ use super::{
     },
     count_jobs,
     job_rows::{JobRow, JobTable, add_workers},
-    list::payload,
     near_miss,
+    printer::JobPrinter,
 };
 use crate::{
-    args::JobsArgs,
-    errors::{client_failure, queue_failure},
-    escape::to_json,
-    exit::Failure,
-    log::TARGET,
-    output::write_to_stdout,
-    progress::Progress,
-    stop::Stop,
+    args::JobsArgs, errors::client_failure, escape::to_json, exit::Failure, log::TARGET,
+    progress::Progress, stop::Stop,
 };
 
 /// How many jobs a dry run shows.
@@ -34,6 +30,13 @@ pub(super) struct Search<'a> {
     queue: &'a Namespace,
     args: &'a JobsArgs,
     workers: WorkerSearch<'a>,
+}
+
+/// The matches of one page. Their contents could be too much for the memory, so they are read as the rows are taken.
+struct Matches<'a> {
+    rows: vec::IntoIter<JobRow>,
+    /// Only JSON has whole contents. A table shows the excerpts that come with the page.
+    texts: Option<JobTexts<'a>>,
 }
 
 /// The result of a dry run in JSON. Fields are never renamed or removed, as programs read them.
@@ -58,14 +61,18 @@ impl<'a> Search<'a> {
         let client = internal::queue_client(self.node);
         let mut scan = Scan::new(client, selection.clone()).at_most(count);
 
-        let mut table = JobTable::default();
-        let mut json_rows = Vec::new();
+        let mut printer = if self.args.json {
+            JobPrinter::json(stop)
+        } else {
+            JobPrinter::table(String::new(), stop)
+        };
         while !scan.is_over() {
-            let rows = self.next_rows(&mut scan, count).await?;
-            if self.args.json {
-                json_rows.extend(rows);
-            } else {
-                write_to_stdout(table.add(&rows), stop).await?;
+            let mut matches = self.next_matches(&mut scan, count).await?;
+            while let Some(row) = matches.next_row().await? {
+                printer.add(row).await?;
+            }
+            if !self.args.json {
+                printer.flush().await?;
             }
         }
 
@@ -77,13 +84,10 @@ impl<'a> Search<'a> {
             near_miss::report(client, selection, stop).await;
         }
 
-        if self.args.json {
-            return Ok(to_json(&json_rows));
-        }
-        if has_no_match {
+        if has_no_match && !self.args.json {
             return Ok("No job matches.\n".into());
         }
-        Ok(String::new())
+        Ok(printer.finish())
     }
 
     /// Counts the jobs that the command is for, and returns the text to print.
@@ -104,7 +108,10 @@ impl<'a> Search<'a> {
 
         let mut jobs = Vec::new();
         while !scan.is_over() && jobs.len() < DRY_RUN_JOBS {
-            jobs.extend(self.next_rows(&mut scan, DRY_RUN_JOBS - jobs.len()).await?);
+            let mut matches = self.next_matches(&mut scan, DRY_RUN_JOBS - jobs.len()).await?;
+            while let Some(row) = matches.next_row().await? {
+                jobs.push(row);
+            }
         }
 
         let progress = Progress::of_scan(&scan);
@@ -137,11 +144,11 @@ impl<'a> Search<'a> {
     }
 
     /// Goes on to the next page that has matches, and returns up to `most` of them.
-    async fn next_rows(
+    async fn next_matches(
         &mut self,
         scan: &mut Scan<'_>,
         most: usize,
-    ) -> Result<Vec<JobRow>, Failure> {
+    ) -> Result<Matches<'a>, Failure> {
         // The line is gone again before the rows are printed.
         let progress = Progress::of_scan(scan);
         let mut views = Vec::new();
@@ -149,23 +156,30 @@ impl<'a> Search<'a> {
             views = scan.list_next().await.map_err(client_failure)?;
             progress.follow(scan);
         }
+        views.truncate(most);
 
-        let mut rows = Vec::new();
-        for view in views.into_iter().take(most) {
-            let text = if self.args.json {
-                payload(self.node, self.queue, &view.job, true).await.map_err(queue_failure)?
-            } else {
-                view.excerpt.clone()
-            };
+        let client = internal::queue_client(self.node);
+        let texts =
+            self.args.json.then(|| JobTexts::new(client, self.queue, &views, Extent::Whole));
 
-            let mut row = JobRow::new(self.queue, view.job.clone(), text, Some(&view));
-            if self.args.scan.contains.is_some() {
-                row.matched = view.excerpt;
-            }
-            rows.push(row);
+        let mut rows: Vec<_> =
+            views.into_iter().map(|view| JobRow::new(self.queue, view)).collect();
+        if self.args.scan.contains.is_some() {
+            rows.iter_mut().for_each(JobRow::mark_excerpt_as_match);
         }
-
         add_workers(&mut self.workers, &mut rows).await;
-        Ok(rows)
+        Ok(Matches { rows: rows.into_iter(), texts })
+    }
+}
+
+impl Matches<'_> {
+    async fn next_row(&mut self) -> Result<Option<JobRow>, Failure> {
+        let Some(mut row) = self.rows.next() else {
+            return Ok(None);
+        };
+        if let Some(texts) = &mut self.texts {
+            row.read_text(texts).await?;
+        }
+        Ok(Some(row))
     }
 }

@@ -143,7 +143,7 @@ impl Client {
     }
 
     /// Returns the start of a job as text, or `None` if the queue has no such job.
-    pub async fn excerpt(
+    pub(super) async fn excerpt(
         &self,
         queue: &Namespace,
         job: JobId,

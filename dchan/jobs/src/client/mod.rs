@@ -17,6 +17,7 @@ pub(crate) mod ordered;
 mod orphans;
 pub(crate) mod scan;
 mod session;
+pub(crate) mod texts;
 mod topics;
 mod window;
 
@@ -43,7 +44,10 @@ use crate::{
     base::content::{self, PART_LEN},
     entry::{Cursor, JobNumber, Millis, Origin, Outcome, Recurring, Settings, Upload},
     error::SKIPPED,
-    info::status::{JobEnd, JobStatus},
+    info::{
+        listed::JobView,
+        status::{JobEnd, JobStatus},
+    },
     options::{
         doubtful::NEVER_DUE,
         limits::{Limits, Rate},
@@ -581,14 +585,27 @@ impl Client {
         after: Option<u64>,
         most: usize,
     ) -> Result<Vec<QueueJob>, ClientError> {
+        let views = self.views_of(queue, group, state, after, most).await?;
+        Ok(views.into_iter().map(|view| view.job).collect())
+    }
+
+    /// Like [`jobs_of`](Self::jobs_of), with what only the leader can tell about each job. They have no excerpts.
+    pub async fn views_of(
+        &self,
+        queue: &Namespace,
+        group: Option<&str>,
+        state: JobState,
+        after: Option<u64>,
+        most: usize,
+    ) -> Result<Vec<JobView>, ClientError> {
         if let Some(group) = group {
             check_name("group", group).map_err(ClientError::Refused)?;
         }
 
-        let mut all: Vec<QueueJob> = Vec::new();
+        let mut all: Vec<JobView> = Vec::new();
         while all.len() < most {
             // Each page continues after the last job so far, and asks only for as many as are missing.
-            let after = all.last().map(|last| last.number).or(after);
+            let after = all.last().map(|last| last.job.number).or(after);
             let most = most - all.len();
             let queue = queue.clone();
             let query = match group {

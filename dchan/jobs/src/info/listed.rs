@@ -61,6 +61,15 @@ impl JobView {
     }
 }
 
+/// How much of its content is read for a listed job.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub enum Extent {
+    /// Its first characters.
+    Excerpt,
+    /// All of it.
+    Whole,
+}
+
 /// What one queue knows of an id.
 #[derive(Serialize, Deserialize)]
 pub struct FoundJob {

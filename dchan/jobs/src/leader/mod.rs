@@ -41,6 +41,7 @@ mod canceller;
 mod capacity;
 mod clocks;
 mod content_pool;
+mod contents;
 mod crashes;
 mod deletion;
 mod dispatch;

@@ -11,7 +11,7 @@ use std::{
 use dchan_core::{JobCounts, JobId, Namespace, NodeId, internal::environment};
 use dchan_report::internal::ByteSize;
 
-use super::{Leader, agenda::Agenda, browse, scanner, search, watches};
+use super::{Leader, agenda::Agenda, browse, contents, scanner, search, watches};
 use crate::{
     JobState, QueueJob, QueueStatus, ScheduleStatus, SubscriptionStatus,
     entry::{JobCause, JobNumber, Millis, Role},
@@ -56,6 +56,9 @@ pub(super) async fn answer(leader: &Arc<Leader>, query: Query) -> Option<Answer>
         }
         Query::Read { queue, job, part } => read(leader, &queue, job, part).await?,
         Query::Excerpt { queue, job } => excerpt(leader.clone(), &queue, job).await?,
+        Query::Contents { queue, jobs, extent } => {
+            Box::pin(contents::answer(leader, &queue, &jobs, extent)).await?
+        }
         Query::Ends(jobs) => ends(leader, &jobs),
         Query::NextEnds(jobs) => {
             watches::wait_for_any(leader, &jobs).await;
@@ -198,7 +201,10 @@ fn list(
             None => lending.list(state, queue, &[shown], first, most),
         };
 
-        describe_all(state, numbers, shown, now)
+        numbers
+            .into_iter()
+            .filter_map(|job| browse::view(lending, state, job, now))
+            .collect()
     });
     Answer::Jobs(jobs)
 }
