@@ -72,7 +72,7 @@ const MAX_ADDRESS_LEN: usize = 2 * MAX_NAME_LEN;
 const MAX_TIMING_LEN: usize = 2 * MAX_NAME_LEN;
 /// The maximum size of the job of a schedule, in bytes. Each founder keeps it in memory.
 const MAX_SCHEDULED_LEN: usize = 32 << 10;
-/// The maximum number of jobs in [`Query::Ends`] and [`Query::Loans`].
+/// The maximum number of jobs in [`Query::Ends`] and [`Query::Loans`], and of commands in [`Query::InEffect`].
 pub(crate) const MAX_ENDS: usize = 500;
 /// The maximum number of jobs in [`Query::Contents`].
 pub(crate) const MAX_CONTENTS: usize = 1000;
@@ -338,6 +338,8 @@ pub(crate) enum Query {
         jobs: Vec<JobNumber>,
         extent: Extent,
     },
+    /// Whether each of these commands, with which queues are opened, would change nothing.
+    InEffect(Vec<Command>),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -397,6 +399,7 @@ pub(crate) enum Answer {
     /// There is room for so many jobs. With 0, the client asks again.
     Room(usize),
     Contents(Vec<Content>),
+    InEffect(Vec<bool>),
 }
 
 /// What the leader has read of one job.
@@ -544,6 +547,7 @@ impl Request {
             }
             Self::Query(Query::Ends(jobs) | Query::NextEnds(jobs)) => jobs.len() <= MAX_ENDS,
             Self::Query(Query::Loans(jobs)) => jobs.len() <= MAX_ENDS,
+            Self::Query(Query::InEffect(commands)) => commands.len() <= MAX_ENDS,
             Self::Query(Query::Contents { jobs, .. }) => jobs.len() <= MAX_CONTENTS,
             Self::Query(Query::Select(page)) => return page.selection.check(),
             Self::Room(request) => {
@@ -587,6 +591,8 @@ impl Request {
                 commands.iter().any(|command| command.action.needs_raft_group())
             }
             Self::Part { .. } | Self::RestoreToken(_) => true,
+            // The opening of the first queue begins with this query, which only a leader can answer.
+            Self::Query(Query::InEffect(_)) => true,
             Self::Lease(lease) => matches!(lease.action, LeaseAction::Acquire(_)),
             Self::Outcomes(_) | Self::Query(_) | Self::Backup(_) | Self::Room(_) => false,
         }

@@ -21,12 +21,15 @@ use crate::{
         topic::check_pattern,
         warnings,
     },
+    protocol::Action,
 };
 
 /// A builder for a [`ReplicatedQueue`], returned by `Node::jobs`. Await it to open the queue.
 ///
 /// The options apply to the queue in the whole cluster, including the jobs that are already in it. They stay until any
 /// program sets others. If one is out of range, opening fails with [`OpenQueueError::Limit`] and changes nothing.
+///
+/// Opening asks the leader of the founders. It writes to their disks only if it creates the queue or changes an option.
 #[must_use = "a queue is opened when this is awaited"]
 pub struct OpenJobs<T> {
     opening: Opening,
@@ -237,7 +240,9 @@ impl Opening {
 
             // Subscriptions come last, so that the first events run under the settings and limits above.
             for Subscription { pattern, may_miss } in &self.subscriptions {
-                client.subscribe(&name, pattern, *may_miss).await?;
+                let action =
+                    Action::Subscribe { pattern: pattern.as_str().into(), may_miss: *may_miss };
+                client.ensure(&name, action).await?;
             }
 
             Ok(name)

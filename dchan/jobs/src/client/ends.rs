@@ -178,10 +178,7 @@ impl EndWatcher {
     }
 
     /// Returns how each job has ended, or `None` if it has not.
-    pub(super) async fn ask(
-        &self,
-        jobs: Vec<(Namespace, JobId)>,
-    ) -> Result<Vec<Option<JobEnd>>, ClientError> {
+    async fn ask(&self, jobs: Vec<(Namespace, JobId)>) -> Result<Vec<Option<JobEnd>>, ClientError> {
         let mut all = Vec::new();
         let mut jobs = jobs.into_iter();
         while !jobs.as_slice().is_empty() {

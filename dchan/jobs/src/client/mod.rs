@@ -7,7 +7,9 @@
 //! *parts* are uploaded before its push.
 
 mod batches;
+mod combiner;
 mod deletion;
+mod doubts;
 mod ends;
 mod inspect;
 mod large_push;
@@ -28,12 +30,18 @@ use dchan_core::{
     Headers, JobCounts, JobId, LogLimit, Namespace, Node, StoredMessage,
     internal::{Erased, FencedOutcome, QueueHost, environment},
 };
-use futures::{FutureExt, StreamExt, TryStreamExt, future::Either, stream};
+use futures::{
+    FutureExt, StreamExt, TryStreamExt,
+    future::{Either, join3},
+    stream,
+};
 use parking_lot::Mutex;
 use tokio::{sync::Semaphore, time::Instant};
 use tracing::warn;
 
 use self::{
+    combiner::{Combiner, EndOf, IsInEffect},
+    doubts::Doubts,
     ends::EndWatcher,
     leader_search::{Attempts, LeaderSearch},
     list::Turn,
@@ -53,8 +61,8 @@ use crate::{
         limits::{Limits, Rate},
     },
     protocol::{
-        Action, Answer, ContentPart, LeaseRequest, MAX_SUBSCRIBERS, MAX_TEXT_LEN, Query, Request,
-        check_name,
+        Action, Answer, Command, ContentPart, LeaseRequest, MAX_SUBSCRIBERS, MAX_TEXT_LEN, Query,
+        Request, check_name,
     },
     push::Push,
     state::{MAX_QUEUES, MAX_SCHEDULES, MAX_SUBSCRIPTIONS},
@@ -73,6 +81,9 @@ pub struct Client {
     search: Arc<LeaderSearch>,
     session: Arc<Session>,
     ends: Arc<EndWatcher>,
+    end_queries: Combiner<EndOf>,
+    opening_queries: Combiner<IsInEffect>,
+    doubts: Doubts,
     /// Has a permit for each part of a large job that may be in flight.
     parts: Semaphore,
     /// Has one permit, so that all scans of this node together search one large job at a time.
@@ -129,26 +140,36 @@ pub enum ClientError {
 }
 
 impl Client {
-    /// Creates the client, and starts the task that stops the jobs which have gone on without their worker (`orphans`).
-    /// Call it in the node's runtime.
+    /// Creates the client, and starts the task that sends its combined queries, and stops the jobs which have gone on
+    /// without their worker (`orphans`). Call it in the node's runtime.
     pub fn new(node: &Node) -> Self {
         let node = node.that_lets_stop();
         let search = Arc::new(LeaderSearch::new(node.clone()));
         let session = Session::new(search.clone());
         let ends = EndWatcher::new(search.clone());
+        let (end_queries, asking_for_ends) = Combiner::new(search.clone());
+        let (opening_queries, asking_for_openings) = Combiner::new(search.clone());
 
         // The task ends with the node, and is dropped with the runtime. Its guard closes the client in both cases.
         let guard = CloseOnDrop { session: session.clone(), ends: ends.clone() };
         let watching = orphans::run(node.clone(), search.clone());
+        let closing_node = node.clone();
         tokio::spawn(environment::task(Box::pin(async move {
             let _guard = guard;
-            watching.await;
+            tokio::select! {
+                biased;
+                () = closing_node.closing() => {}
+                _ = join3(watching, asking_for_ends, asking_for_openings) => {}
+            }
         })));
 
         Self {
             node,
             session,
             ends,
+            end_queries,
+            opening_queries,
+            doubts: Doubts::default(),
             search,
             parts: Semaphore::new(MAX_PARTS_IN_FLIGHT),
             large_searches: Semaphore::new(1),
@@ -166,7 +187,7 @@ impl Client {
 
     /// Creates a queue unless it exists, and changes the settings that are set.
     pub async fn open(&self, queue: &Namespace, settings: Settings) -> Result<(), ClientError> {
-        self.submit(queue, Action::Open(settings)).await.map(drop)
+        self.ensure(queue, Action::Open(settings)).await
     }
 
     /// Changes the limits that are set. With `clears`, the others are removed.
@@ -177,7 +198,7 @@ impl Client {
         clears: bool,
         group_rate: Option<Rate>,
     ) -> Result<(), ClientError> {
-        self.submit(queue, Action::Limit { limits, group_rate, clears }).await.map(drop)
+        self.ensure(queue, Action::Limit { limits, group_rate, clears }).await
     }
 
     /// Sets or removes the number of unfinished jobs at which a queue refuses pushes.
@@ -186,7 +207,30 @@ impl Client {
         queue: &Namespace,
         bound: Option<u64>,
     ) -> Result<(), ClientError> {
-        self.submit(queue, Action::SetBound(bound)).await.map(drop)
+        self.ensure(queue, Action::SetBound(bound)).await
+    }
+
+    /// Like [`configure`](Self::configure), but needs no commit if the command would change nothing (rule `queue-opening`).
+    pub(crate) fn ensure<'a>(
+        &'a self,
+        queue: &'a Namespace,
+        action: Action,
+    ) -> Erased<'a, Result<(), ClientError>> {
+        Erased::new(async move {
+            if !self.doubts.has_any() {
+                let question = IsInEffect(Command::new(queue.clone(), action.clone()));
+                if self.opening_queries.ask(question).await? {
+                    return Ok(());
+                }
+            }
+            self.configure(queue, action).await
+        })
+    }
+
+    /// Submits a command that creates a queue unless it exists, and sets some of its options.
+    async fn configure(&self, queue: &Namespace, action: Action) -> Result<(), ClientError> {
+        let submitting = async { self.submit(queue, action).await };
+        self.doubts.watch(submitting).await.map(drop)
     }
 
     /// Adds a job. One of up to [`PART_LEN`] bytes joins the next bundle at once, so that its future is small.
@@ -643,14 +687,13 @@ impl Client {
         Erased::new(async move { self.ends.wait(queue.clone(), job).await })
     }
 
-    /// Returns how a job has ended, or `None` if it has not.
+    /// Returns how a job has ended, or `None` if it has not. Concurrent calls share their requests.
     pub async fn end_of(
         &self,
         queue: &Namespace,
         job: JobId,
     ) -> Result<Option<JobEnd>, ClientError> {
-        let mut ends = self.ends.ask(vec![(queue.clone(), job)]).await?;
-        Ok(ends.pop().flatten())
+        self.end_queries.ask(EndOf(queue.clone(), job)).await
     }
 
     /// Returns the schedules of a queue, in the order of their names.

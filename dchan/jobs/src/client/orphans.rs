@@ -26,17 +26,9 @@ use crate::protocol::{Answer, MAX_ENDS, Query, Request, Void};
 /// How often a process that has jobs looks for orphans.
 const PERIOD: Duration = Duration::from_secs(1);
 
-/// Runs until the node closes.
-pub(super) async fn run(node: Node, search: Arc<LeaderSearch>) {
-    tokio::select! {
-        biased;
-        () = node.closing() => {}
-        () = watch(QueueHost(&node), &search) => {}
-    }
-}
-
 /// Looks for orphans whenever this process has jobs. Never returns.
-async fn watch(host: QueueHost<'_>, search: &LeaderSearch) {
+pub(super) async fn run(node: Node, search: Arc<LeaderSearch>) {
+    let host = QueueHost(&node);
     let log = LogLimit::default();
     loop {
         // A process without jobs needs no timer.
@@ -44,7 +36,7 @@ async fn watch(host: QueueHost<'_>, search: &LeaderSearch) {
 
         while let Some(orphans) = next_orphans(host).await {
             for chunk in orphans.chunks(MAX_ENDS) {
-                if let Err(error) = stop_void(host, search, chunk, &log).await {
+                if let Err(error) = stop_void(host, &search, chunk, &log).await {
                     debug!(%error, "it is unknown whether jobs have gone to other workers");
                     break;
                 }

@@ -20,7 +20,8 @@ use crate::{
 const NO_SUBSCRIBER: &str = "an event has reached no queue, because none subscribes to its topic";
 
 impl Client {
-    /// Creates a queue unless it exists, and subscribes it to the topics that match a pattern.
+    /// Creates a queue unless it exists, and subscribes it to the topics that match a pattern. Unlike an opening, this
+    /// always takes a commit, and keeps its place among the node's other commands.
     pub async fn subscribe(
         &self,
         queue: &Namespace,
@@ -28,7 +29,7 @@ impl Client {
         may_miss: bool,
     ) -> Result<(), ClientError> {
         let action = Action::Subscribe { pattern: pattern.into(), may_miss };
-        self.submit(queue, action).await.map(drop)
+        self.configure(queue, action).await
     }
 
     /// Removes a subscription, and returns whether there was one.
@@ -37,7 +38,8 @@ impl Client {
         queue: &'a Namespace,
         pattern: &'a str,
     ) -> Erased<'a, Result<bool, ClientError>> {
-        Erased::new(self.change_one(queue, Action::Unsubscribe(pattern.into())))
+        let unsubscribing = self.change_one(queue, Action::Unsubscribe(pattern.into()));
+        Erased::new(self.doubts.watch(unsubscribing))
     }
 
     /// Returns the subscriptions of a queue, in the order of their patterns.

@@ -20,7 +20,7 @@ use crate::{
         status::{JobEnd, JobStatus},
     },
     options::retry::Retries,
-    protocol::{Answer, ContentPart, Copies, Query, Void},
+    protocol::{Action, Answer, Command, ContentPart, Copies, Query, Void},
     state::{Batch, End, Job, Options, Phase, QueueNumber, State, raft_time},
     view::budget::Budget,
 };
@@ -87,6 +87,11 @@ pub(super) async fn answer(leader: &Arc<Leader>, query: Query) -> Option<Answer>
         Query::BatchCounts(id) => Answer::BatchCounts(
             leader.raft.read(|state| state.batches().get(id).map(Batch::counts)),
         ),
+        Query::InEffect(commands) => {
+            Answer::InEffect(leader.raft.read(|state| {
+                commands.iter().map(|command| is_in_effect(state, command)).collect()
+            }))
+        }
         Query::WhyUnfit(node) => Answer::WhyUnfit(why_unfit(leader, node)),
         Query::Copies => {
             let all = leader.raft.status().borrow().copies.clone();
@@ -153,6 +158,38 @@ fn group_counts(leader: &Leader, queue: &Namespace, group: &str) -> JobCounts {
         let lending = agenda.queues.entry(queue).or_default();
         lending.count_among(state, in_phase(Phase::Lent), |phase| in_phase(phase).count())
     })
+}
+
+/// Returns whether a command only creates a queue that exists, and sets options to the values that they have.
+fn is_in_effect(state: &State, command: &Command) -> bool {
+    let Some(number) = state.number_of(&command.queue) else {
+        return false;
+    };
+
+    match &command.action {
+        Action::Open(settings) => state.queue(number).is_some_and(|queue| {
+            let mut changed = queue.settings.clone();
+            changed.set(settings);
+            changed == queue.settings
+        }),
+        Action::Limit { limits, group_rate, clears } => {
+            let present_limits = state.throttle(number).limits;
+            let present_rate = state.group_rates().get(number);
+            if *clears {
+                return *limits == present_limits && *group_rate == present_rate;
+            }
+
+            let mut changed = present_limits;
+            changed.set(*limits);
+            changed == present_limits && group_rate.or(present_rate) == present_rate
+        }
+        Action::SetBound(bound) => *bound == state.bound(number),
+        Action::Subscribe { pattern, may_miss } => {
+            let present = state.subscriptions().get(number, pattern);
+            present.is_some_and(|present| present.may_miss == *may_miss)
+        }
+        _ => false,
+    }
 }
 
 /// Returns why a node could not keep a replica of the queues as they are now.
