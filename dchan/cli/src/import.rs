@@ -6,7 +6,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use bytes::Bytes;
-use dchan::{JobId, JobStatus, Namespace, Node, PushOutcome, internal::queue_client};
+use dchan::{JobEnd, JobId, Namespace, Node, PushOutcome, internal::queue_client};
 use dchan_jobs::internal::{ClientError, ExportedJob, stop_list};
 use futures::{FutureExt, future::join};
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -163,11 +163,11 @@ impl Destination {
             return Ok(Imported::Present);
         }
 
-        Ok(match self.status_of(id).await {
-            Ok(JobStatus::Done) => Imported::Done,
-            // A cancelled job counts as running until its worker has stopped it.
-            Ok(JobStatus::Cancelled | JobStatus::Expired | JobStatus::Running) => Imported::Removed,
-            Ok(_) | Err(_) => Imported::Ended,
+        Ok(match self.end_of(id).await {
+            Ok(Some(JobEnd::Done)) => Imported::Done,
+            // A cancelled job has not ended until its worker has stopped it.
+            Ok(Some(JobEnd::Cancelled | JobEnd::Expired) | None) => Imported::Removed,
+            Ok(Some(_)) | Err(_) => Imported::Ended,
         })
     }
 
@@ -206,16 +206,16 @@ impl Destination {
         // A free id does not end the search: the queue may have forgotten it since the job was revived under a later one.
         let mut first_free = None;
         for id in ids {
-            match self.status_of(id).await? {
-                JobStatus::Cancelled | JobStatus::Expired => {}
-                JobStatus::Unknown => first_free = first_free.or(Some(id)),
+            match self.end_of(id).await? {
+                Some(JobEnd::Cancelled | JobEnd::Expired) => {}
+                Some(JobEnd::Unknown) => first_free = first_free.or(Some(id)),
                 _ => return Ok(id),
             }
         }
         Ok(first_free.unwrap_or(exported))
     }
 
-    async fn status_of(&self, id: JobId) -> Result<JobStatus, ClientError> {
-        queue_client(&self.node).job_status(&self.queue, id).await
+    async fn end_of(&self, id: JobId) -> Result<Option<JobEnd>, ClientError> {
+        queue_client(&self.node).end_of(&self.queue, id).await
     }
 }

@@ -14,8 +14,9 @@ use anyhow::anyhow;
 use bytes::Bytes;
 use dchan::{JobId, PushError};
 use dchan_core::internal::counted;
-use dchan_jobs::internal::{as_list, list_has_stopped, stop_list};
+use dchan_jobs::internal::{MAX_PUSHES_IN_FLIGHT, as_list, list_has_stopped, stop_list};
 use futures::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
+use tokio::task::coop::unconstrained;
 use tracing::warn;
 
 use crate::{
@@ -30,10 +31,8 @@ use crate::{
     stop::Stop,
 };
 
-/// The maximum number of concurrent pushes. They can share one fsync (group commit).
-const MAX_IN_FLIGHT: usize = 256;
-/// Jobs above this size are pushed one at a time, which bounds the memory of those in flight.
-const LARGE_JOB: usize = 128 << 10;
+/// No further push begins while the messages in flight have this many bytes. That is enough to fill each commit.
+const MAX_BYTES_IN_FLIGHT: u64 = 8 << 20;
 /// The summary names this many of the messages that cannot become jobs, and counts the others.
 const MAX_NAMED_INVALID: u64 = 1000;
 
@@ -93,6 +92,8 @@ pub(crate) struct PushSession<T> {
     position: u64,
     /// The number of the message that was read last, or 0 before the first.
     last_number: u64,
+    /// The bytes of input that the pushes in flight have taken.
+    bytes_in_flight: u64,
     /// How many messages became jobs.
     pushed: u64,
     /// How many messages were skipped, because the queue has a job with their unique key or id.
@@ -151,6 +152,7 @@ impl<T: PushTarget> PushSession<T> {
             has_ended_wait: false,
             position: 0,
             last_number: 0,
+            bytes_in_flight: 0,
             pushed: 0,
             known: 0,
             invalid: 0,
@@ -211,12 +213,11 @@ impl<T: PushTarget> PushSession<T> {
 
             for (number, line) in messages? {
                 self.last_number = number;
-                let window = self.window_for(&line);
                 if let Some(push) = self.begin(line) {
                     in_flight.push(push);
                 }
 
-                while in_flight.len() >= window
+                while !self.has_room(in_flight)
                     && let Some(finished) = self.next_finished(in_flight, stop).await
                 {
                     self.record_push(finished, progress)?;
@@ -244,18 +245,14 @@ impl<T: PushTarget> PushSession<T> {
         in_flight.next().await
     }
 
-    /// Returns the number of pushes in flight at which the message after `line` has to wait. With 1, it waits until the
-    /// push of `line` and all earlier ones have ended.
-    fn window_for(&self, line: &Line) -> usize {
+    /// Returns whether a further push may begin.
+    fn has_room(&self, in_flight: &InFlight<T::Outcome>) -> bool {
         // The first push goes alone, so that a queue that does not answer leaves only one message in doubt.
         if self.pushed + self.known == 0 {
-            return 1;
+            return in_flight.is_empty();
         }
 
-        match line {
-            Line::Whole(message) if message.len() > LARGE_JOB => 1,
-            _ => MAX_IN_FLIGHT,
-        }
+        in_flight.len() < MAX_PUSHES_IN_FLIGHT && self.bytes_in_flight < MAX_BYTES_IN_FLIGHT
     }
 
     /// Returns the push of the message that was read last, which runs once it is polled. If the message cannot become a
@@ -278,6 +275,11 @@ impl<T: PushTarget> PushSession<T> {
         let len = message.len() as u64 + 1;
         match self.target.push(message, id) {
             Ok(push) => {
+                self.bytes_in_flight += len;
+
+                // An answer ends a thousand pushes at once. Within the task's budget, most would be polled many times, and
+                // end in another order, so the error of the command would not be that of the first message.
+                let push = unconstrained(push);
                 Some(push.map(move |outcome| FinishedPush { number, len, outcome }).boxed())
             }
             Err(why) => {
@@ -305,6 +307,8 @@ impl<T: PushTarget> PushSession<T> {
         progress: &Progress,
     ) -> anyhow::Result<()> {
         let FinishedPush { number, len, outcome } = finished;
+        self.bytes_in_flight -= len;
+
         let NotPushed { reason: error, may_be_stored, is_too_large } = match outcome {
             Ok(outcome) => {
                 match self.target.count(outcome) {

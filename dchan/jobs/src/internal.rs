@@ -9,7 +9,7 @@ pub use crate::{
     base::wall_clock::WallClock,
     client::{
         Client, ClientError,
-        list::{as_list, has_stopped as list_has_stopped, stop_list},
+        list::{MAX_PUSHES_IN_FLIGHT, as_list, has_stopped as list_has_stopped, stop_list},
         ordered::{Destination, Fate, Item, OrderedPusher},
         scan::{ExportedOrError, MAX_FOLLOW_UPS, Scan, ScanProgress},
         texts::JobTexts,

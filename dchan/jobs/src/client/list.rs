@@ -16,6 +16,10 @@ use std::{
 use parking_lot::Mutex;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
+use crate::protocol::{MAX_BUNDLE_COMMANDS, MAX_BUNDLES_IN_FLIGHT};
+
+/// So many pushes in flight fill all bundles of a node. One bundle is encoded while the others are committed.
+pub const MAX_PUSHES_IN_FLIGHT: usize = MAX_BUNDLES_IN_FLIGHT * MAX_BUNDLE_COMMANDS;
 /// How many jobs of a list are uploaded at a time. Those behind a refused one are uploaded in vain.
 const MAX_UPLOADS: usize = 4;
 

@@ -25,15 +25,12 @@ use tracing::warn;
 use super::push;
 use crate::{
     Priority, PushError, PushOutcome, ReplicatedQueue,
-    client::list::as_list,
+    client::list::{MAX_PUSHES_IN_FLIGHT, as_list},
     entry::{Role, millis},
     options::{doubtful::check_id, warnings},
-    protocol::{MAX_BUNDLE_COMMANDS, MAX_BUNDLES_IN_FLIGHT},
     push::Push,
 };
 
-/// The number of pushes in flight. One bundle is encoded while the others are committed.
-const MAX_IN_FLIGHT: usize = MAX_BUNDLES_IN_FLIGHT * MAX_BUNDLE_COMMANDS;
 /// So many pushes are awaited together, and share an allocation and a waker.
 const CHUNK_LEN: usize = 16;
 
@@ -173,7 +170,7 @@ impl<T: Serialize + Send + 'static> PushAll<T> {
         loop {
             // After an error, no push begins. Those in flight are still awaited, so that each job is accounted for.
             while errors.is_empty()
-                && in_flight.len() * CHUNK_LEN < MAX_IN_FLIGHT
+                && in_flight.len() * CHUNK_LEN < MAX_PUSHES_IN_FLIGHT
                 && !self.jobs.is_empty()
             {
                 let mut chunk = Vec::with_capacity(CHUNK_LEN);
