@@ -24,7 +24,6 @@ use tracing::warn;
 use super::{Leader, agenda::Agenda, loans::LoanId};
 use crate::{
     entry::{Entry, Format, JobNumber, Op, Return},
-    protocol::{Answer, Request},
     state::{Phase, State},
 };
 
@@ -47,10 +46,7 @@ pub(super) async fn prepare(leader: &Leader) {
 
     let _some_are_missing = timeout(ARRIVAL_TIMEOUT, wait_for_arrivals(leader)).await;
 
-    // This request has no content. It only waits until all outcomes and returns before it are committed.
-    let returning = leader.commit(Request::Outcomes(Vec::new()));
-    let is_committed =
-        matches!(timeout(RETURN_TIMEOUT, returning).await, Ok(Some(Answer::Committed)));
+    let is_committed = timeout(RETURN_TIMEOUT, leader.commit_outcomes()).await == Ok(true);
 
     // A loan that is not counted can be left to the next leader, which lends the job again without using an attempt.
     if is_committed || !has_counted {

@@ -79,7 +79,10 @@ mod watches;
 
 use std::{sync::Arc, time::Duration};
 
-use dchan_core::{CallContext, LogLimit, Node, internal::FencedOutcome};
+use dchan_core::{
+    CallContext, Links, LogLimit, Node, NodeId,
+    internal::{FencedOutcome, environment::in_order},
+};
 use dchan_raft::internal::{Group, Term};
 use parking_lot::Mutex;
 use tokio::{
@@ -252,6 +255,37 @@ impl Leader {
             () = self.wait_until_unable_to_commit() => Answer::Unconfirmed,
             () = sleep(COMMIT_TIMEOUT) => Answer::Unconfirmed,
         })
+    }
+
+    /// Commits all outcomes and returns that have arrived so far, and returns whether that is confirmed.
+    ///
+    /// A node that stops waits for this. So it gives up as soon as too many founders are gone, which the leader's
+    /// majority would show only an election timeout later.
+    pub(crate) async fn commit_outcomes(&self) -> bool {
+        // This request has no content. It only waits until all before it is committed.
+        let committing = self.commit(Request::Outcomes(Vec::new()));
+        tokio::select! {
+            biased;
+            answer = committing => matches!(answer, Some(Answer::Committed)),
+            () = self.wait_until_majority_disconnected() => false,
+        }
+    }
+
+    /// Returns once the voters that are still connected are no majority, or the node has stopped.
+    pub(crate) async fn wait_until_majority_disconnected(&self) {
+        let replicas = self.raft.status().borrow().copies.clone();
+        let voting = replicas.iter().filter(|replica| replica.votes).map(|replica| replica.node);
+        let voters = voting.clone().count();
+        let followers: Vec<_> = voting.filter(|node| *node != self.node.id()).collect();
+
+        // A node that has left the view has no link at all.
+        let lacks_majority = |links: &Links| {
+            let is_gone = |node: &NodeId| links.get(node).is_none_or(|link| !link.alive);
+            let gone = followers.iter().copied().filter(is_gone).count();
+            gone > 0 && voters - gone <= voters / 2
+        };
+        let mut links = self.node.links();
+        let _has_stopped = in_order(links.wait_for(lacks_majority)).await.is_err();
     }
 
     /// Returns once the leader has lost its majority, or an entry is stuck on full disks.

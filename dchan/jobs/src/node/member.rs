@@ -112,11 +112,19 @@ impl Member {
     /// Prepares a graceful shutdown: commits the outcomes that have arrived, and hands the leadership over.
     pub(crate) async fn step_down(self: Arc<Self>) {
         self.is_stopping.store(true, SeqCst);
-        if let Some(leader) = self.leader() {
-            // A sole founder has nobody to hand over to, but its next start needs these commits just as a successor does.
-            let _is_late = timeout(PREPARE_TIMEOUT, leader.prepare_handover()).await;
+        let Some(leader) = self.leader() else {
+            return self.group.step_down(STEP_DOWN_TIMEOUT).await;
+        };
+
+        // A sole founder has nobody to hand over to, but its next start needs these commits just as a successor does.
+        let _is_late = timeout(PREPARE_TIMEOUT, leader.prepare_handover()).await;
+
+        // A follower that has just stopped still counts as a successor, but only a majority could elect it.
+        tokio::select! {
+            biased;
+            () = self.group.step_down(STEP_DOWN_TIMEOUT) => {}
+            () = leader.wait_until_majority_disconnected() => {}
         }
-        self.group.step_down(STEP_DOWN_TIMEOUT).await;
     }
 
     /// Follows what the founders announce of their memory, and announces what this node retains, until it closes.

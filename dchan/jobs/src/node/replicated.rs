@@ -134,13 +134,20 @@ impl Replicated {
 
     /// Has the leader commit the outcomes of this node's workers, because the process is about to exit.
     async fn report_last_outcomes(&self) {
-        // A node that still leads reports even without outcomes of its own. The answer follows the commit of all
-        // outcomes that it has got from the workers of other nodes.
         let outcomes = QueueHost(&self.node).fenced_outcomes(MAX_LAST_OUTCOMES);
-        if (self.is_elected() || !outcomes.is_empty())
-            && let Err(error) = self.client.report(outcomes).await
+        if !outcomes.is_empty() {
+            if let Err(error) = self.client.report(outcomes).await {
+                debug!(%error, "the last outcomes of replicated jobs are not confirmed");
+            }
+            return;
+        }
+
+        // A node that still leads may have outcomes from the workers of other nodes. No other leader could commit these
+        // for it, so it does not look for one.
+        if let Some(leader) = self.member.get().and_then(|member| member.leader())
+            && !leader.commit_outcomes().await
         {
-            debug!(%error, "the last outcomes of replicated jobs are not confirmed");
+            debug!("the last outcomes that this leader has got are not confirmed");
         }
     }
 
