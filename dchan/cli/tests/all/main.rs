@@ -56,6 +56,8 @@ mod log;
 #[cfg(target_os = "linux")]
 mod machines;
 #[cfg(unix)]
+mod many_jobs;
+#[cfg(unix)]
 mod membership;
 #[cfg(unix)]
 mod mounted;

@@ -407,13 +407,6 @@ fn a_change_of_founders_that_the_queues_cannot_follow_is_not_reported_as_done() 
 }
 
 #[test]
-fn as_many_jobs_are_listed_as_are_asked_for() {
-    let (cluster, _node) = one();
-    ok(&cluster, "push q", &"a\n".repeat(1500));
-    assert_eq!(json(&cluster, "jobs q --json --count 1200").as_array().unwrap().len(), 1200);
-}
-
-#[test]
 fn the_founder_that_a_rolled_back_majority_contradicts_rejoins_and_keeps_the_lost_jobs() {
     let (cluster, nodes) = three();
     ok(&cluster, "push q", "first\n");

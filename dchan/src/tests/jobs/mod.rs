@@ -14,6 +14,7 @@ mod failover;
 mod groups;
 mod logs;
 mod long_jobs;
+mod opening;
 mod operators;
 mod options;
 mod orphans;
@@ -76,6 +77,11 @@ async fn leader(cluster: &Cluster, queue: &ReplicatedQueue<u32>) -> usize {
     queue.counts().await.unwrap();
     let leads = |at: &usize| cluster.node(*at).replicated().is_elected();
     FOUNDERS.into_iter().find(leads).unwrap()
+}
+
+/// Returns how often a founder has written its log.
+fn count_writes(founder: &Node) -> u64 {
+    founder.metrics().replica.unwrap().writes.count()
 }
 
 async fn reaches(queue: &ReplicatedQueue<u32>, id: dchan_core::JobId, status: JobStatus) {

@@ -1,5 +1,6 @@
 //! How many round trips the queue takes, on a network where nothing else takes time.
 
+use dchan_jobs::internal::{Extent, JobTexts};
 use tokio::time::{Instant, sleep};
 
 use super::*;
@@ -138,6 +139,70 @@ async fn a_bulk_push_has_several_bundles_in_flight() {
     // One at a time, each of the eight bundles would take a round trip to the leader and one to its followers.
     let round_trips = began.elapsed().div_duration_f64(ROUND_TRIP);
     assert!(round_trips < 12.0, "{round_trips}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_contents_of_listed_jobs_share_their_requests() {
+    let (cluster, _) = start().await;
+    let node = cluster.node(CLIENT);
+    let queue = node.jobs::<String>("texts").await.unwrap();
+
+    // One job has parts, and eight others are too much for one answer.
+    let mut texts: Vec<_> = (0..1200).map(|number| format!("{number}.")).collect();
+    texts[3] += &"x".repeat(300_000);
+    for text in &mut texts[10..18] {
+        *text += &"x".repeat(100_000);
+    }
+    let ids = queue.push_all(texts.clone()).await.unwrap();
+
+    let client = node.replicated().client();
+    let state = crate::JobState::Waiting;
+    let views = client.views_of(queue.name(), None, state, None, usize::MAX).await.unwrap();
+    let gone = [0, 4, 500, 1199];
+    for at in gone {
+        queue.cancel(ids[at]).await.unwrap();
+    }
+    slow_down(&cluster);
+
+    for extent in [Extent::Whole, Extent::Excerpt] {
+        let began = Instant::now();
+        let mut read = JobTexts::new(client, queue.name(), &views, extent);
+        for (at, text) in texts.iter().enumerate() {
+            let expected = match extent {
+                _ if gone.contains(&at) => None,
+                Extent::Excerpt if text.len() > 80 => Some(format!("{}…", &text[..80])),
+                _ => Some(text.clone()),
+            };
+            assert!(read.read_next().await.unwrap() == expected, "job {at}");
+        }
+
+        // Each request takes a round trip to the leader, and one to its followers.
+        let round_trips = began.elapsed().div_duration_f64(ROUND_TRIP);
+        assert!(round_trips < 30.0, "{round_trips}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_last_founder_does_not_wait_for_a_commit_when_it_stops() {
+    let (cluster, queue) = start().await;
+    queue.push(0).await.unwrap();
+    let last = leader(&cluster, &queue).await;
+    let node = cluster.node(last);
+    let knows_voters = async || {
+        let replicas = node.replicated().client().replicas().await.unwrap().all;
+        replicas.iter().filter(|replica| replica.votes).count() == FOUNDERS.len()
+    };
+    Wait::at_most(LONG)
+        .until_async("the leader knows its voters", knows_voters)
+        .await;
+
+    for at in FOUNDERS.into_iter().filter(|at| *at != last) {
+        cluster.node(at).shutdown().await.unwrap();
+    }
+
+    let began = Instant::now();
+    node.replicated().begin_shutdown().calls.await;
+    assert!(began.elapsed() < ROUND_TRIP, "{:?}", began.elapsed());
 }
 
 #[tokio::test(start_paused = true)]

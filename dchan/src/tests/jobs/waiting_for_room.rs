@@ -14,13 +14,6 @@ async fn start_bounded(bound: u64) -> (Cluster, ReplicatedQueue<u32>) {
     (cluster, queue)
 }
 
-/// Returns how often a founder has written its log. In virtual time, all these writes are in the first bucket.
-fn count_writes(founder: &Node) -> u64 {
-    let writes = founder.metrics().replica.unwrap().writes;
-    let (_, count) = writes.buckets().next().unwrap();
-    count
-}
-
 /// Completes so many jobs, each after a pause, and returns them.
 async fn take(worker: &mut Worker<u32>, count: usize, pause: Duration) -> Vec<u32> {
     let mut jobs = Vec::new();
