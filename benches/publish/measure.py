@@ -289,6 +289,6 @@ PARTS = {
     "mounted": Part(mounted, ("tonic",), features=("nats",)),
     # The first half second of the turns is not counted.
     "senders": Part(senders, ("NATS",), Effort(secs=1.5), features=("nats",)),
-    "subjects": Part(subjects, ("NATS", "Redis"), Effort(reps=3, period_secs=2), features=("subjects",)),
+    "subjects": Part(subjects, ("NATS", "Redis"), Effort(reps=3), features=("subjects",)),
     "nodes": Part(nodes, features=CHANNEL_FEATURES),
 }
