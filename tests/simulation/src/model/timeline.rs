@@ -211,6 +211,12 @@ impl Timeline {
         )
     }
 
+    /// Whether a process has ended so soon after its own start, or that of `other`, that the two had only just met.
+    pub(super) fn ends_on_meeting(&self, process: ProcessId, other: ProcessId) -> bool {
+        let met = self.starts.get(&process).max(self.starts.get(&other));
+        met.is_some_and(|met| (*met..*met + TRANSIT).contains(&self.end_of(process)))
+    }
+
     /// Whether a process has had too little time for its shutdown to wait for an election.
     pub(super) fn is_hasty(&self, process: ProcessId) -> bool {
         self.shutdowns

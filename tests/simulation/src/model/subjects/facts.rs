@@ -59,7 +59,8 @@ impl<'a> Subjects<'a> {
                     process,
                     name,
                     subject,
-                    is_for_inbox: self.inboxes.contains(subject.as_str()),
+                    // The history lacks an inbox that a process opens in the instant of its kill.
+                    is_for_inbox: subject.starts_with("inbox."),
                     began: now,
                     returned: None,
                     flushed: None,

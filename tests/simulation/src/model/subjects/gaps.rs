@@ -75,6 +75,10 @@ fn check_count(run: &Run<'_>, subscription: &Subscription<'_>) -> Verdict {
         }
     }
     for process in run.timeline.endings_in(period) {
+        // A subscriber that has not dialled a process yet cannot tell its end from an outage that outlasts the lane.
+        if run.timeline.ends_on_meeting(process, subscription.process) {
+            outages += 1;
+        }
         if process.machine != subscription.process.machine || process.machine < run.plan.founders {
             outages += publishers_of(process.machine);
         } else if process != subscription.process {
