@@ -294,18 +294,20 @@ async fn a_replay_of_a_nearly_full_lane_takes_no_room_from_other_subscriptions()
 // ---- the end of a publisher ----
 
 #[tokio::test(start_paused = true)]
-async fn a_shutdown_waits_for_a_subscriber_on_a_slow_path() {
-    const COUNT: u64 = 300;
-    let Pair { cluster, events, publisher } = &filtered_pair().await;
-    let mut room = events.subscribe("room").unwrap();
+async fn a_shutdown_waits_for_a_distant_subscriber() {
+    const COUNT: u64 = 100;
+    // The update and the credit for its replay take a round trip each, which is more than `times.suspect` together.
+    for delay in [200, 250, 300, 350].map(Duration::from_millis) {
+        let Pair { cluster, events, publisher } = &filtered_pair().await;
+        let mut room = events.subscribe("room").unwrap();
 
-    // The replay takes three seconds.
-    cluster.network.set_uplink(cluster.b.addr(), 300_000);
-    for number in 0..COUNT {
-        publisher.publish_with("room", padding(), number).await.unwrap();
+        cluster.network.set_faults(Faults { delay: delay..delay, cut_every: 0 });
+        for number in 0..COUNT {
+            publisher.publish_with("room", padding(), number).await.unwrap();
+        }
+        cluster.b.clone().shutdown().await.unwrap();
+        assert_eq!(drain(&mut room, LONG).await, messages(0..COUNT), "{delay:?}");
     }
-    cluster.b.clone().shutdown().await.unwrap();
-    assert_eq!(drain(&mut room, LONG).await, messages(0..COUNT));
 }
 
 #[tokio::test(start_paused = true)]
