@@ -50,7 +50,9 @@ fn an_answer_is_noticed_on_a_terminal_which_the_command_still_detects() {
     let _sender = send(&cluster, &[], "1\n");
     terminal.ends_with(2);
     let shown = terminal.stderr();
-    assert!(shown.contains("24 80\r\n{\"outcome\": \"fail\"}\r\n"), "{shown}");
+    // The worker's log shares the terminal, so one of its lines can come between any two writes of the command.
+    assert!(shown.contains("24 80") && shown.contains(r#"{"outcome": "fail"}"#), "{shown}");
+    assert!(!shown.contains("\r\r\n"), "{shown}");
 }
 
 #[test]

@@ -171,6 +171,18 @@ fn a_connection_that_the_server_has_closed_gets_no_call() {
 }
 
 #[test]
+fn a_connection_that_has_been_idle_for_too_long_is_replaced() {
+    if let Some(client) = Client::start(PYTHON, "call expire call") {
+        let mut expired = client.accept();
+        serve(&expired);
+        serve(&client.accept());
+
+        assert_eq!(expired.read(&mut [0]).unwrap(), 0);
+        client.ends_with(0);
+    }
+}
+
+#[test]
 fn threads_take_one_connection_each_and_leave_it_to_later_threads() {
     if let Some(client) = Client::start(PYTHON, "threads threads") {
         serve_threads(&client);

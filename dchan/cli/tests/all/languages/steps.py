@@ -1,5 +1,6 @@
 """steps.py STEP...: makes the requests of each step in turn, and checks the replies of a server that echoes."""
 
+import math
 import os
 import sys
 
@@ -11,6 +12,9 @@ if sys.argv[1] == "gevent":
 from concurrent.futures import ThreadPoolExecutor
 
 import dchan
+
+# On a busy machine, any step can outlast the time for which a connection is kept.
+dchan._KEEP_ALIVE = math.inf
 
 
 def call(value="Änn"):
@@ -33,6 +37,8 @@ for step in sys.argv[1:]:
             assert list(dchan.stream("it", "Änn")) == ["Änn"]
         case "leave":
             next(dchan.stream("it", "Änn"))
+        case "expire":
+            dchan._KEEP_ALIVE = -math.inf
         case "pause":
             sys.stdin.read()
         case "threads":
