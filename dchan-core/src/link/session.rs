@@ -37,6 +37,10 @@ use crate::{
 /// while other senders keep it busy.
 const BATCHES_PER_YIELD: usize = 2;
 
+/// The reader yields after this many bytes, so that a receiver on its thread decodes them while they are in the CPU's
+/// cache. Their buffers are then free for the next read, which would otherwise need new pages of memory.
+const READ_BYTES_PER_YIELD: u64 = 128 << 10;
+
 /// The number of frames by which a pending batch may grow, as control messages and credit overtake its data.
 const MAX_OVERTAKING_FRAMES: usize = 1024;
 /// The number of bytes by which a pending batch may grow, as control messages and credit overtake its data.
@@ -169,9 +173,10 @@ impl Session {
     /// violates the protocol.
     pub(crate) async fn read(self, mut stream: Box<dyn FrameStream>) -> DisconnectReason {
         let mut batch = FrameBatch::new();
-        // Both count the bytes that are subject to the peer's flow control, since the connection began.
+        // These count the bytes that are subject to the peer's flow control, since the connection began.
         let mut arrived = 0;
         let mut acknowledged = 0;
+        let mut yielded_at = 0;
 
         loop {
             match stream.recv(&mut batch).await {
@@ -205,6 +210,10 @@ impl Session {
                 self.outbox.control(Control::Received(arrived));
             }
 
+            if arrived - yielded_at >= READ_BYTES_PER_YIELD {
+                yielded_at = arrived;
+                tokio::task::yield_now().await;
+            }
             // A transport may always have more. Without this, a peer that floods this node would keep the thread, and
             // the task could not be cancelled.
             consume_budget().await;
