@@ -224,6 +224,11 @@ impl ReceiverId {
         self.counter / Self::MAY_MISS == Self::SUBJECTS / Self::MAY_MISS
     }
 
+    /// Whether the receiver is one of the 256 internal services of a node, which run no code of the application.
+    pub(crate) fn is_node_service(self) -> bool {
+        (Self::ANSWERS - 256..Self::ANSWERS).contains(&self.counter)
+    }
+
     /// Whether subjects keep a lane to this receiver open, even while they have nothing to send (rule `link-idle`).
     pub(crate) fn serves_subjects(self) -> bool {
         self.takes_only_broadcasts() || matches!(self.counter, Self::GREETINGS | Self::ANSWERS)

@@ -251,7 +251,10 @@ impl<T: DeserializeOwned + Send + 'static> Worker<T> {
         }
         budget.made_progress();
         // The application may block its thread with these jobs, so the watchdog for blocked threads must be alert.
-        on_delivery();
+        // Raft's heartbeats would never let it rest.
+        if !self.shared.inbox.id.is_node_service() {
+            on_delivery();
+        }
 
         if self.max_ready == 1 && !self.ready.is_empty() {
             // The job may block this thread, so first yield to the tasks that were woken here, such as the writer of a

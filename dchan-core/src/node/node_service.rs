@@ -9,7 +9,6 @@
 use std::{any::Any, sync::Arc, time::Duration};
 
 use serde::{Serialize, de::DeserializeOwned};
-use tokio::time::sleep;
 
 use super::{Inner, Node, guard::NodeGuard};
 use crate::{
@@ -162,7 +161,7 @@ impl Node {
             answered = client.wait_for_servers(1) => {
                 answered.map_err(|_| inner.why_channel_ended(to, process, &client, silence))?;
             }
-            () = sleep(silence) => return Err(out_of_reach(to, silence)),
+            () = inner.shared.timers.sleep(silence) => return Err(out_of_reach(to, silence)),
         }
 
         let answer = tokio::select! {
@@ -267,7 +266,7 @@ impl Inner {
                 return;
             }
             // The node may be heard again meanwhile, so the silence is measured again after each sleep.
-            sleep(left.min(self.shared.config.times.suspect)).await;
+            self.shared.timers.sleep(left.min(self.shared.config.times.suspect)).await;
         }
     }
 
