@@ -273,7 +273,7 @@ impl InlineSchema {
     /// Decodes a schema. Fails if it is malformed or too large.
     pub(crate) fn new(announced: &[u8]) -> Result<Self, Misfit> {
         let mut schema = Schema::default();
-        schema.merge(announced).map_err(|why| Misfit(why.to_string()))?;
+        schema.merge(announced).map_err(|why| Misfit::new(why.to_string()))?;
         Ok(Self { announced: announced.into(), received: ReceivedType::known(schema) })
     }
 

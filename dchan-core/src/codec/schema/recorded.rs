@@ -13,7 +13,7 @@ use super::{Misfit, NotStorable, SentSchema, StoredMessage, decode_described};
 pub fn received_as<R: DeserializeOwned>(message: &impl Serialize) -> Result<R, Misfit> {
     match record(message) {
         Ok(recorded) => replay(&recorded),
-        Err(why) => Err(Misfit(format!("it cannot be encoded: {why}"))),
+        Err(why) => Err(Misfit::new(format!("it cannot be encoded: {why}"))),
     }
 }
 

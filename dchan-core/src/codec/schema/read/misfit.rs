@@ -8,7 +8,11 @@ use crate::{codec::ReadError, text::shortened};
 // The text may contain names that a peer has chosen, but never values.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
-pub struct Misfit(pub(in crate::codec::schema) String);
+#[expect(
+    clippy::box_collection,
+    reason = "each value that is read returns a result, which then fits into a register"
+)]
+pub struct Misfit(Box<String>);
 
 /// The length in bytes beyond which no more enclosing field names are added to the text of a [`Misfit`].
 const MAX_MISFIT_BYTES: usize = 300;
@@ -21,6 +25,11 @@ const MAX_REASON_BYTES: usize = 4096;
 const MAX_SHOWN_NAME_CHARS: usize = 64;
 
 impl Misfit {
+    #[cold]
+    pub(in crate::codec::schema) fn new(why: String) -> Self {
+        Self(Box::new(why))
+    }
+
     /// Prefixes the error with the name of the field in which it occurred. `field` is empty if the value is not a
     /// field.
     #[cold]
@@ -31,7 +40,7 @@ impl Misfit {
 
         // The names of nested fields are joined by dots, and a colon separates them from the reason.
         let separator = if self.0.starts_with('`') { "." } else { ": " };
-        Self(format!("`{field}`{separator}{}", self.0))
+        Self::new(format!("`{field}`{separator}{}", self.0))
     }
 }
 
@@ -39,28 +48,28 @@ impl serde::de::Error for Misfit {
     fn custom<T: std::fmt::Display>(why: T) -> Self {
         let mut why = why.to_string();
         why.truncate(why.floor_char_boundary(MAX_REASON_BYTES));
-        Self(why)
+        Self::new(why)
     }
 
     fn invalid_type(sent: Unexpected<'_>, expected: &dyn Expected) -> Self {
-        Self(format!("{expected} is expected, and {} is sent", kind_of(&sent)))
+        Self::new(format!("{expected} is expected, and {} is sent", kind_of(&sent)))
     }
 
     fn unknown_variant(sent: &str, _: &'static [&'static str]) -> Self {
         let sent = shortened(sent, MAX_SHOWN_NAME_CHARS);
-        Self(format!(
+        Self::new(format!(
             "unknown variant `{sent}`: the receiver is probably older than the sender. If it was renamed, add `#[serde(alias = \"{sent}\")]` to the variant"
         ))
     }
 
     fn missing_field(field: &'static str) -> Self {
-        Self(format!(
+        Self::new(format!(
             "missing field `{field}`. If it was renamed, add `#[serde(alias)]` with its other name"
         ))
     }
 
     fn invalid_value(sent: Unexpected<'_>, expected: &dyn Expected) -> Self {
-        Self(format!("{expected} is expected, and another {} is sent", kind_of(&sent)))
+        Self::new(format!("{expected} is expected, and another {} is sent", kind_of(&sent)))
     }
 }
 
@@ -86,11 +95,11 @@ fn kind_of(value: &Unexpected<'_>) -> &'static str {
 
 impl From<ReadError> for Misfit {
     fn from(_: ReadError) -> Self {
-        Self("the message ends too early, or is damaged".into())
+        Self::new("the message ends too early, or is damaged".into())
     }
 }
 
 /// Returns a [`Misfit`] error with the given reason.
 pub(super) fn misfit<T>(why: &str) -> Result<T, Misfit> {
-    Err(Misfit(why.into()))
+    Err(Misfit::new(why.into()))
 }

@@ -4,8 +4,8 @@
 //! them, as each of its values begins with a tag for its kind.
 //!
 //! [`Input`] walks the bytes as the schema describes them. It reads each value in two stages: first its header, which
-//! gives a [`Part`], and then its content. [`Value`] presents a part to the receiver's type, as a self-describing
-//! format would.
+//! gives a [`Part`], and then its content. In between, it presents that *current value* to the receiver's type, as a
+//! self-describing format would.
 //!
 //! Two things are observed on the way, so that later messages may be decoded by *plain postcard*, without the schema.
 //! [`Tracked`] computes the *path*: a hash of the deserialize calls that the receiver's type makes. And whatever
@@ -33,7 +33,7 @@ use serde::{
 };
 
 pub use self::misfit::Misfit;
-use self::{misfit::misfit, tracked::Tracked, value::Value};
+use self::{misfit::misfit, tracked::Tracked};
 use super::{Id, Leaf, MESSAGE_TYPE, Node, Schema, Variant, names, text_form::TextForm};
 use crate::codec::{
     MAX_DEPTH, ReadError,
@@ -99,6 +99,9 @@ pub(super) struct Input<'de> {
     /// The types of the sender's schema.
     nodes: &'de [Node],
     bytes: Postcard<'de, Slice<'de>>,
+    /// The header of the current value. It stays here, because passing it through each layer of serde's traits would take
+    /// longer than reading most values.
+    part: Part<'de>,
     /// The names read so far in the names encoding.
     names: Vec<&'de str>,
     /// How many more levels may be nested.
@@ -133,7 +136,8 @@ pub(super) enum TypeRef {
     Inline,
 }
 
-/// A value whose header (its kind, length or variant) has been read.
+/// The header of a value: its kind, length or variant.
+#[derive(Clone, Copy)]
 pub(super) enum Part<'de> {
     Leaf(Leaf),
     None,
@@ -182,8 +186,8 @@ pub(super) enum Entries<'de> {
 pub(super) enum Key<'de> {
     /// The name of a struct's field.
     Field(&'de str, TypeRef),
-    /// The key of a map. Only its header has been read.
-    Value(Part<'de>, TypeRef),
+    /// The key of a map, which is the current value.
+    Value(TypeRef),
 }
 
 impl<'de> Input<'de> {
@@ -191,6 +195,7 @@ impl<'de> Input<'de> {
         Self {
             nodes: schema.nodes(),
             bytes: Postcard::from_bytes(bytes),
+            part: Part::None,
             names: Vec::new(),
             depth: MAX_DEPTH,
             steps_left: (bytes.len() + EXTRA_BUDGET_BYTES).saturating_mul(STEPS_PER_BYTE),
@@ -208,13 +213,14 @@ impl<'de> Input<'de> {
     }
 
     /// Reads the header of a value, and returns the deserializer for that value.
-    fn open<'a>(&'a mut self, type_ref: TypeRef) -> Result<Value<'a, 'de>, Misfit> {
-        let part = self.begin_part(type_ref)?;
-        Ok(Value { input: self, part })
+    fn open(&mut self, type_ref: TypeRef) -> Result<&mut Self, Misfit> {
+        self.begin_part(type_ref)?;
+        Ok(self)
     }
 
-    /// Reads the header of a value. Newtypes have no bytes, so the part of a newtype is that of its content.
-    pub(super) fn begin_part(&mut self, type_ref: TypeRef) -> Result<Part<'de>, Misfit> {
+    /// Reads the header of a value, which becomes the current one. Newtypes have no bytes, so the part of a newtype is that
+    /// of its content.
+    pub(super) fn begin_part(&mut self, type_ref: TypeRef) -> Result<(), Misfit> {
         self.spend_steps(1)?;
 
         // Forget what was noted about the previous value.
@@ -233,7 +239,7 @@ impl<'de> Input<'de> {
                 self.text_form = Some((form, self.peek_rest()?));
             }
 
-            let part = match nodes.get(id as usize) {
+            self.part = match nodes.get(id as usize) {
                 Some(Node::Newtype(content)) => {
                     id = *content;
                     continue;
@@ -248,13 +254,13 @@ impl<'de> Input<'de> {
                 Some(Node::Named) => {
                     self.is_named = true;
                     self.is_plain = false;
-                    self.begin_named_part(None)?
+                    return self.begin_named_part(None);
                 }
                 None | Some(Node::Unknown) => {
                     return misfit("its sender has not announced what this part is");
                 }
             };
-            return Ok(part);
+            return Ok(());
         }
         misfit("it is nested too deeply")
     }
@@ -346,14 +352,11 @@ impl<'de> Input<'de> {
         self.depth = outer;
     }
 
-    /// Reads the header of the next element, and removes that element from `items`. `None` at the end.
-    pub(super) fn next_item(
-        &mut self,
-        items: &mut Items<'de>,
-    ) -> Result<Option<Part<'de>>, Misfit> {
+    /// Reads the header of the next element, and removes that element from `items`. Returns `false` at the end.
+    pub(super) fn next_item(&mut self, items: &mut Items<'de>) -> Result<bool, Misfit> {
         let id = match items {
-            Items::List(_, 0) | Items::Ended => return Ok(None),
-            Items::Tuple([]) | Items::Fields([]) => return Ok(None),
+            Items::List(_, 0) | Items::Ended => return Ok(false),
+            Items::Tuple([]) | Items::Fields([]) => return Ok(false),
             Items::List(Some(id), left) => {
                 *left -= 1;
                 *id
@@ -375,16 +378,17 @@ impl<'de> Input<'de> {
                 let tag = u8::deserialize(&mut self.bytes)?;
                 if tag == names::END {
                     *items = Items::Ended;
-                    return Ok(None);
+                    return Ok(false);
                 }
-                return self.begin_named_part(Some(tag)).map(Some);
+                return self.begin_named_part(Some(tag)).map(|()| true);
             }
         };
 
-        self.begin_part(TypeRef::Id(id)).map(Some)
+        self.begin_part(TypeRef::Id(id)).map(|()| true)
     }
 
     /// Begins the next entry, and removes it from `entries`. `None` at the end.
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn next_key(
         &mut self,
         entries: &mut Entries<'de>,
@@ -393,8 +397,8 @@ impl<'de> Input<'de> {
             Entries::Map(_, 0) | Entries::Fields(_, []) | Entries::Ended => Ok(None),
             Entries::Map(Some((key_id, value_id)), left) => {
                 *left -= 1;
-                let key = self.begin_part(TypeRef::Id(*key_id))?;
-                Ok(Some(Key::Value(key, TypeRef::Id(*value_id))))
+                self.begin_part(TypeRef::Id(*key_id))?;
+                Ok(Some(Key::Value(TypeRef::Id(*value_id))))
             }
             Entries::Map(None, _) => misfit("its sender has not announced what this map has"),
             Entries::Fields(struct_name, [(name, id), rest @ ..]) => {
@@ -409,8 +413,8 @@ impl<'de> Input<'de> {
                     *entries = Entries::Ended;
                     return Ok(None);
                 }
-                let key = self.begin_named_part(Some(tag))?;
-                Ok(Some(Key::Value(key, TypeRef::Inline)))
+                self.begin_named_part(Some(tag))?;
+                Ok(Some(Key::Value(TypeRef::Inline)))
             }
             Entries::NamedFields(_) => {
                 let Some(name) = self.read_name()? else {
@@ -422,26 +426,26 @@ impl<'de> Input<'de> {
         }
     }
 
-    /// Skips the rest of a value whose header has been read.
-    pub(super) fn skip(&mut self, part: Part<'de>) -> Result<(), Misfit> {
+    /// Skips the rest of the current value.
+    pub(super) fn skip(&mut self) -> Result<(), Misfit> {
         let outer = self.enter()?;
-        match part {
+        match self.part {
             Part::None => {}
             Part::Leaf(leaf) => {
                 self.read_leaf(leaf, IgnoredAny)?;
             }
             Part::Some(content) | Part::Variant { content, .. } => self.skip_value(content)?,
             Part::Items(mut items) => {
-                while let Some(item) = self.next_item(&mut items)? {
-                    self.skip(item)?;
+                while self.next_item(&mut items)? {
+                    self.skip()?;
                 }
             }
             Part::Entries(mut entries) => {
                 while let Some(key) = self.next_key(&mut entries)? {
                     match key {
                         Key::Field(_, value) => self.skip_value(value)?,
-                        Key::Value(key, value) => {
-                            self.skip(key)?;
+                        Key::Value(value) => {
+                            self.skip()?;
                             self.skip_value(value)?;
                         }
                     }
@@ -454,8 +458,7 @@ impl<'de> Input<'de> {
 
     /// Skips a whole value, including its header.
     pub(super) fn skip_value(&mut self, type_ref: TypeRef) -> Result<(), Misfit> {
-        let part = self.begin_part(type_ref)?;
-        self.skip(part)
+        self.open(type_ref)?.skip()
     }
 
     /// Reads a primitive value.

@@ -7,13 +7,13 @@ use crate::codec::schema::{Leaf, names};
 
 impl<'de> Input<'de> {
     /// Reads the header of a value in the names encoding. `tag` is its first byte, if the caller has already read it.
-    pub(super) fn begin_named_part(&mut self, tag: Option<u8>) -> Result<Part<'de>, Misfit> {
+    pub(super) fn begin_named_part(&mut self, tag: Option<u8>) -> Result<(), Misfit> {
         let tag = match tag {
             Some(tag) => tag,
             None => u8::deserialize(&mut self.bytes)?,
         };
 
-        let part = match tag {
+        self.part = match tag {
             names::NONE => Part::None,
             names::SOME => Part::Some(TypeRef::Inline),
             names::LIST | names::TUPLE => Part::Items(Items::Named),
@@ -31,7 +31,7 @@ impl<'de> Input<'de> {
                 None => return misfit("it has a value of an unknown kind"),
             },
         };
-        Ok(part)
+        Ok(())
     }
 
     /// Reads a name, which is either spelled out or refers to an earlier one. `None` at the end of the fields.

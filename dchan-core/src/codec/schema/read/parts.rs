@@ -8,7 +8,7 @@ use serde::{
     de::{DeserializeSeed, MapAccess, SeqAccess, Visitor},
 };
 
-use super::{Entries, Input, Items, Key, Misfit, Part, TypeRef, key::Name, misfit, value::Value};
+use super::{Entries, Input, Items, Key, Misfit, Part, TypeRef, key::Name, misfit};
 use crate::codec::{MAX_PREALLOCATED_ELEMENTS, schema::Leaf};
 
 impl<'de> Input<'de> {
@@ -23,7 +23,7 @@ impl<'de> Input<'de> {
         let result = visitor.visit_seq(&mut list)?;
 
         // Elements have no names, so the receiver cannot tell which of them are new.
-        if list.input.next_item(&mut list.items)?.is_some() {
+        if list.input.next_item(&mut list.items)? {
             return misfit("it has more elements than the type here");
         }
         Ok(result)
@@ -77,12 +77,12 @@ impl<'de> SeqAccess<'de> for &mut List<'_, 'de> {
             Items::Fields([(name, _), ..]) => name.as_str(),
             _ => "",
         };
-        let Some(part) = self.input.next_item(&mut self.items)? else {
+        if !self.input.next_item(&mut self.items)? {
             return Ok(None);
-        };
+        }
 
         let depth = self.input.depth;
-        let value = seed.deserialize(Value { input: self.input, part });
+        let value = seed.deserialize(&mut *self.input);
         self.input.leave(depth);
         value.map(Some).map_err(|why| why.within(field))
     }
@@ -127,14 +127,14 @@ impl<'de> MapAccess<'de> for &mut Map<'_, 'de> {
                 self.value_type = Some(value_type);
                 name
             }
-            Some(Key::Value(Part::Leaf(Leaf::Str), value_type)) => {
+            Some(Key::Value(value_type)) if matches!(self.input.part, Part::Leaf(Leaf::Str)) => {
                 self.value_type = Some(value_type);
                 <&str>::deserialize(&mut self.input.bytes)?
             }
-            Some(Key::Value(part, value_type)) => {
+            Some(Key::Value(value_type)) => {
                 self.value_type = Some(value_type);
                 let depth = self.input.depth;
-                let key = seed.deserialize(Value { input: self.input, part });
+                let key = seed.deserialize(&mut *self.input);
                 self.input.leave(depth);
                 return key.map(Some);
             }

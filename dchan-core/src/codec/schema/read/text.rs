@@ -14,68 +14,64 @@ use serde::{
     de::{DeserializeSeed, Deserializer, SeqAccess, Visitor},
 };
 
-use super::{
-    Input, Items, Misfit, Mode, Part, TypeRef, misfit,
-    value::{TEXT, Value},
-};
+use super::{Input, Items, Misfit, Mode, Part, TypeRef, misfit, value::TEXT};
 use crate::codec::schema::{Id, Leaf, Node};
 
 /// The error for a string whose receiver expects a list of anything but `u8`.
 const NO_LIST: &str = "it is a list here, and a text there";
 
-impl<'de> Value<'_, 'de> {
+impl<'de> Input<'de> {
     /// Reads a value for a receiver that expects a string.
-    pub(super) fn read_text<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Misfit> {
-        let Value { input, part } = self.without_options()?;
-        if let Some(text) = input.read_text_form()? {
+    pub(super) fn read_text<V: Visitor<'de>>(&mut self, visitor: V) -> Result<V::Value, Misfit> {
+        self.unwrap_options()?;
+        if let Some(text) = self.read_text_form()? {
             return visitor.visit_str(&text);
         }
 
-        match part {
-            Part::Items(Items::List(element, len)) if input.is_bytes(element, len) => {
-                let bytes = input.read_raw(len)?;
+        match self.part {
+            Part::Items(Items::List(element, len)) if self.is_bytes(element, len) => {
+                let bytes = self.read_raw(len)?;
                 let Ok(text) = str::from_utf8(bytes) else {
                     return misfit("it is a text here, and bytes that are no UTF-8 there");
                 };
                 visitor.visit_borrowed_str(text)
             }
-            part => Value { input, part }.read_primitive(TEXT, visitor),
+            _ => self.read_primitive(TEXT, visitor),
         }
     }
 
     /// Reads a string, a byte array or a list of `u8` for a receiver that expects bytes. Other values are passed on
     /// unchanged, in case the receiver accepts them.
-    pub(super) fn read_bytes<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Misfit> {
+    pub(super) fn read_bytes<V: Visitor<'de>>(&mut self, visitor: V) -> Result<V::Value, Misfit> {
         // The flag is read first, because unwrapping the value clears it.
-        let has_two_forms = self.input.has_two_forms.get();
-        let Value { input, part } = self;
-        if input.prefers_texts
-            && let Some(text) = input.read_text_form()?
+        let has_two_forms = self.has_two_forms.get();
+        if self.prefers_texts
+            && let Some(text) = self.read_text_form()?
         {
             return visitor.visit_str(&text);
         }
 
-        match part {
+        match self.part {
             // For example, the binary form of a UUID differs from the bytes of its string form.
             Part::Leaf(Leaf::Str | Leaf::Char) if has_two_forms => {
                 misfit("it has a binary form here, and is a text there")
             }
             Part::Leaf(leaf) if TEXT.contains(&leaf) => {
-                visitor.visit_borrowed_bytes(<&[u8]>::deserialize(&mut input.bytes)?)
+                visitor.visit_borrowed_bytes(<&[u8]>::deserialize(&mut self.bytes)?)
             }
-            Part::Items(Items::List(element, len)) if input.is_bytes(element, len) => {
-                visitor.visit_borrowed_bytes(input.read_raw(len)?)
+            Part::Items(Items::List(element, len)) if self.is_bytes(element, len) => {
+                visitor.visit_borrowed_bytes(self.read_raw(len)?)
             }
             Part::Some(content) => {
-                input.is_plain = false;
-                input.enter()?;
-                let value = input.open(content)?;
-                value.input.has_two_forms.set(has_two_forms);
-                value.read_bytes(visitor)
+                self.is_plain = false;
+                self.enter()?;
+                self.begin_part(content)?;
+                self.has_two_forms.set(has_two_forms);
+                self.read_bytes(visitor)
             }
-            part => {
-                input.is_plain = false;
-                Value { input, part }.visit_as_sent(visitor)
+            _ => {
+                self.is_plain = false;
+                self.visit_as_sent(visitor)
             }
         }
     }
@@ -87,7 +83,7 @@ impl<'de> Value<'_, 'de> {
         let is_text = match self.part {
             Part::Leaf(leaf) => leaf == Leaf::Str,
             Part::Some(TypeRef::Id(id)) => {
-                self.input.nodes.get(id as usize) == Some(&Node::Leaf(Leaf::Str))
+                self.nodes.get(id as usize) == Some(&Node::Leaf(Leaf::Str))
             }
             _ => false,
         };
@@ -95,7 +91,7 @@ impl<'de> Value<'_, 'de> {
             return false;
         }
 
-        match self.input.mode {
+        match self.mode {
             Mode::ParsingTexts => true,
             Mode::NotingTexts(met_text) => {
                 met_text.set(true);
@@ -103,9 +99,7 @@ impl<'de> Value<'_, 'de> {
             }
         }
     }
-}
 
-impl<'de> Input<'de> {
     /// Consumes the whole current value and returns it as a string, if its sender has announced it as a uuid or an
     /// address. Otherwise reads nothing.
     pub(super) fn read_text_form(&mut self) -> Result<Option<String>, Misfit> {

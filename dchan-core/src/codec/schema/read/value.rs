@@ -1,4 +1,4 @@
-//! Passes a value to the receiver's type, and converts it if necessary.
+//! Passes the current value to the receiver's type, and converts it if necessary.
 //!
 //! Each method of the `Deserializer` says what the receiver expects (*here*, in errors), and the [`Part`] says what the
 //! sender has (*there*). If the two differ, the method converts the value, or passes it on as it is and lets the
@@ -22,12 +22,6 @@ use super::{
 };
 use crate::{base::WITH_TEXT_FORMS, codec::schema::Leaf};
 
-/// The deserializer for one value, whose header has been read.
-pub(super) struct Value<'a, 'de> {
-    pub(super) input: &'a mut Input<'de>,
-    pub(super) part: Part<'de>,
-}
-
 // Each of these three lists contains kinds that postcard encodes identically.
 const UNSIGNED: &[Leaf] = &[Leaf::U16, Leaf::U32, Leaf::U64, Leaf::U128];
 const SIGNED: &[Leaf] = &[Leaf::I16, Leaf::I32, Leaf::I64, Leaf::I128];
@@ -37,59 +31,61 @@ pub(super) const TEXT: &[Leaf] = &[Leaf::Str, Leaf::Bytes, Leaf::Char];
 /// both with this name, and is deserialized as a newtype.
 const RAW_JSON: &str = "$serde_json::private::RawValue";
 
-impl<'a, 'de> Value<'a, 'de> {
+impl<'de> Input<'de> {
     /// Unwraps any number of `Some`s, for a receiver whose value is not optional. Fails at a `None`.
-    pub(super) fn without_options(mut self) -> Result<Self, Misfit> {
+    pub(super) fn unwrap_options(&mut self) -> Result<(), Misfit> {
         loop {
             let content = match self.part {
                 Part::Some(content) => content,
                 Part::None => return misfit("it has no value, and is not optional here"),
-                _ => return Ok(self),
+                _ => return Ok(()),
             };
-            self.input.is_plain = false;
-            self.input.enter()?;
-            self.part = self.input.begin_part(content)?;
+            self.is_plain = false;
+            self.enter()?;
+            self.begin_part(content)?;
         }
     }
 
     /// Passes the value to the visitor according to its own kind. As in JSON, `Some` is transparent, unless it directly
     /// contains another option.
-    pub(super) fn visit_as_sent<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Misfit> {
-        let Value { input, part } = self;
-        if input.prefers_texts
-            && let Some(text) = input.read_text_form()?
+    pub(super) fn visit_as_sent<V: Visitor<'de>>(
+        &mut self,
+        visitor: V,
+    ) -> Result<V::Value, Misfit> {
+        if self.prefers_texts
+            && let Some(text) = self.read_text_form()?
         {
             return visitor.visit_str(&text);
         }
 
-        match part {
-            Part::Leaf(leaf) => input.read_leaf(leaf, visitor),
+        match self.part {
+            Part::Leaf(leaf) => self.read_leaf(leaf, visitor),
             Part::None => visitor.visit_none(),
             Part::Some(content) => {
-                input.enter()?;
-                let value = input.open(content)?;
-                match value.part {
-                    Part::None | Part::Some(_) => visitor.visit_some(value),
-                    _ => value.visit_as_sent(visitor),
+                self.enter()?;
+                self.begin_part(content)?;
+                match self.part {
+                    Part::None | Part::Some(_) => visitor.visit_some(self),
+                    _ => self.visit_as_sent(visitor),
                 }
             }
-            Part::Items(items) => input.read_items(items, visitor),
-            Part::Entries(entries) => input.read_entries(entries, &[], visitor),
-            Part::Variant { name, content, .. } => input.variant_as_json(name, content, visitor),
+            Part::Items(items) => self.read_items(items, visitor),
+            Part::Entries(entries) => self.read_entries(entries, &[], visitor),
+            Part::Variant { name, content, .. } => self.variant_as_json(name, content, visitor),
         }
     }
 
     /// Reads a primitive value. `leaves` are the kinds that postcard encodes like the one that the receiver expects. A
     /// value of any other kind clears `is_plain`, and is still offered to the visitor.
     pub(super) fn read_primitive<V: Visitor<'de>>(
-        self,
+        &mut self,
         leaves: &[Leaf],
         visitor: V,
     ) -> Result<V::Value, Misfit> {
-        let value = self.without_options()?;
-        let is_expected = matches!(&value.part, Part::Leaf(leaf) if leaves.contains(leaf));
-        value.input.is_plain &= is_expected;
-        value.visit_as_sent(visitor)
+        self.unwrap_options()?;
+        let is_expected = matches!(&self.part, Part::Leaf(leaf) if leaves.contains(leaf));
+        self.is_plain &= is_expected;
+        self.visit_as_sent(visitor)
     }
 
     /// Whether the sender has a `RawValue` here.
@@ -101,43 +97,47 @@ impl<'a, 'de> Value<'a, 'de> {
     }
 
     /// Unwraps options for a receiver that expects a map or struct. Rejects the wrapper struct of a `RawValue`.
-    fn unwrapped_entries(self) -> Result<Self, Misfit> {
-        let value = self.without_options()?;
-        if value.is_raw_json() {
+    fn unwrap_entries(&mut self) -> Result<(), Misfit> {
+        self.unwrap_options()?;
+        if self.is_raw_json() {
             return misfit("it is a `RawValue` there, and none here");
         }
-        Ok(value)
+        Ok(())
     }
 
     /// Reads a number for a receiver that expects the float `wanted`. Fails if the conversion is inexact, except in the
     /// names encoding: such a message may come from JSON, which rounds.
-    fn read_float<V: Visitor<'de>>(self, wanted: Leaf, visitor: V) -> Result<V::Value, Misfit> {
+    fn read_float<V: Visitor<'de>>(
+        &mut self,
+        wanted: Leaf,
+        visitor: V,
+    ) -> Result<V::Value, Misfit> {
         let wants_f32 = wanted == Leaf::F32;
-        let Value { input, part } = self.without_options()?;
+        self.unwrap_options()?;
 
-        let (float, is_exact) = match part {
+        let (float, is_exact) = match self.part {
             // Both kinds of floats can represent every `f32`.
             Part::Leaf(Leaf::F32) => {
-                input.is_plain &= wants_f32;
-                return visitor.visit_f32(f32::deserialize(&mut input.bytes)?);
+                self.is_plain &= wants_f32;
+                return visitor.visit_f32(f32::deserialize(&mut self.bytes)?);
             }
             Part::Leaf(Leaf::F64) => {
-                input.is_plain &= !wants_f32;
-                let sent = f64::deserialize(&mut input.bytes)?;
+                self.is_plain &= !wants_f32;
+                let sent = f64::deserialize(&mut self.bytes)?;
                 let is_exact = !wants_f32 || sent.is_nan() || f64::from(sent as f32) == sent;
                 (sent, is_exact)
             }
             Part::Leaf(leaf) if is_whole_number(leaf) => {
-                input.is_plain = false;
-                let sent = input.read_leaf(leaf, WholeNumber)?;
+                self.is_plain = false;
+                let sent = self.read_leaf(leaf, WholeNumber)?;
                 let nearest = if wants_f32 { f64::from(sent as f32) } else { sent as f64 };
                 let is_exact = nearest as i128 == sent;
                 (nearest, is_exact)
             }
-            part => return Value { input, part }.visit_as_sent(visitor),
+            _ => return self.visit_as_sent(visitor),
         };
 
-        if !is_exact && !input.is_named {
+        if !is_exact && !self.is_named {
             return misfit("the type here has no such number");
         }
         visitor.visit_f64(float)
@@ -186,7 +186,7 @@ macro_rules! leaves {
     };
 }
 
-impl<'de> Deserializer<'de> for Value<'_, 'de> {
+impl<'de> Deserializer<'de> for &mut Input<'de> {
     type Error = Misfit;
 
     leaves! {
@@ -231,7 +231,7 @@ impl<'de> Deserializer<'de> for Value<'_, 'de> {
     }
 
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Misfit> {
-        self.input.is_plain = false;
+        self.is_plain = false;
         self.visit_as_sent(visitor)
     }
 
@@ -240,8 +240,8 @@ impl<'de> Deserializer<'de> for Value<'_, 'de> {
     }
 
     fn deserialize_ignored_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Misfit> {
-        self.input.is_plain = false;
-        self.input.skip(self.part)?;
+        self.is_plain = false;
+        self.skip()?;
         visitor.visit_unit()
     }
 
@@ -250,16 +250,16 @@ impl<'de> Deserializer<'de> for Value<'_, 'de> {
         match self.part {
             Part::None => visitor.visit_none(),
             Part::Some(content) => {
-                self.input.enter()?;
-                visitor.visit_some(self.input.open(content)?)
+                self.enter()?;
+                visitor.visit_some(self.open(content)?)
             }
             // In JSON, a unit and `None` are both `null`.
             Part::Leaf(Leaf::Unit) => {
-                self.input.is_plain = false;
+                self.is_plain = false;
                 visitor.visit_none()
             }
             _ => {
-                self.input.is_plain = false;
+                self.is_plain = false;
                 visitor.visit_some(self)
             }
         }
@@ -281,50 +281,50 @@ impl<'de> Deserializer<'de> for Value<'_, 'de> {
     ) -> Result<V::Value, Misfit> {
         // A newtype with this name is a signal: the receiver asks for text forms in the rest of the message.
         if name == WITH_TEXT_FORMS {
-            self.input.prefers_texts = true;
+            self.prefers_texts = true;
             // The request affects other branches, which may have been verified without it.
-            self.input.is_plain = false;
+            self.is_plain = false;
         }
         if name != RAW_JSON {
             return visitor.visit_newtype_struct(self);
         }
 
         // The visitor of a `RawValue` expects the struct that the sender's `RawValue` has written.
-        let value = self.without_options()?;
-        if !value.is_raw_json() {
+        self.unwrap_options()?;
+        if !self.is_raw_json() {
             return misfit("it is a `RawValue` here, and none there");
         }
-        value.deserialize_any(visitor)
+        self.deserialize_any(visitor)
     }
 
     fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Misfit> {
         // The flag is read first, because unwrapping the value clears it.
-        let has_two_forms = self.input.has_two_forms.get();
-        let Value { input, part } = self.without_options()?;
+        let has_two_forms = self.has_two_forms.get();
+        self.unwrap_options()?;
 
-        match part {
+        match self.part {
             // An empty arm means that the two sides agree, so the value is passed on below and stays plain.
             Part::Items(Items::List(..)) => {}
-            Part::Leaf(Leaf::Bytes) => return input.list_of_bytes(Leaf::Bytes, visitor),
+            Part::Leaf(Leaf::Bytes) => return self.list_of_bytes(Leaf::Bytes, visitor),
             // A string is read as a list of its bytes, with two exceptions. The names encoding follows JSON, in which a
             // string is no list. And the binary form of a type with two forms differs from the bytes of its text.
-            Part::Leaf(Leaf::Str) if !input.is_named && !has_two_forms => {
-                return input.list_of_bytes(Leaf::Str, visitor);
+            Part::Leaf(Leaf::Str) if !self.is_named && !has_two_forms => {
+                return self.list_of_bytes(Leaf::Str, visitor);
             }
             Part::Entries(_) => return misfit("it is a list here, and a map or struct there"),
-            _ => input.is_plain = false,
+            _ => self.is_plain = false,
         }
-        Value { input, part }.visit_as_sent(visitor)
+        self.visit_as_sent(visitor)
     }
 
     fn deserialize_tuple<V: Visitor<'de>>(self, _: usize, visitor: V) -> Result<V::Value, Misfit> {
-        let Value { input, part } = self.without_options()?;
-        match part {
+        self.unwrap_options()?;
+        match self.part {
             // The visitor deals with another length, as it may have defaults for missing fields.
             Part::Items(Items::Tuple(_)) => {}
-            _ => input.is_plain = false,
+            _ => self.is_plain = false,
         }
-        Value { input, part }.visit_as_sent(visitor)
+        self.visit_as_sent(visitor)
     }
 
     fn deserialize_tuple_struct<V: Visitor<'de>>(
@@ -337,12 +337,12 @@ impl<'de> Deserializer<'de> for Value<'_, 'de> {
     }
 
     fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Misfit> {
-        let Value { input, part } = self.unwrapped_entries()?;
-        match part {
+        self.unwrap_entries()?;
+        match self.part {
             Part::Entries(Entries::Map(..)) => {}
-            _ => input.is_plain = false,
+            _ => self.is_plain = false,
         }
-        Value { input, part }.visit_as_sent(visitor)
+        self.visit_as_sent(visitor)
     }
 
     /// Reads the fields by name, or in order if sender and receiver have identical field lists.
@@ -352,11 +352,11 @@ impl<'de> Deserializer<'de> for Value<'_, 'de> {
         fields: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, Misfit> {
-        let Value { input, part } = self.unwrapped_entries()?;
-        let entries = match part {
+        self.unwrap_entries()?;
+        let entries = match self.part {
             Part::Entries(entries) => entries,
             // JSON may represent a struct as an array of its fields.
-            Part::Items(items @ Items::Named) => return input.read_items(items, visitor),
+            Part::Items(items @ Items::Named) => return self.read_items(items, visitor),
             _ => return misfit("it has fields here, and none there"),
         };
 
@@ -365,7 +365,7 @@ impl<'de> Deserializer<'de> for Value<'_, 'de> {
                 // Identical lists of fields are read in order, as plain postcard does, so the message stays plain.
                 let sent_names = sent_fields.iter().map(|(name, _)| name.as_str());
                 if sent_names.eq(fields.iter().copied()) {
-                    return input.read_items(Items::Fields(sent_fields), visitor);
+                    return self.read_items(Items::Fields(sent_fields), visitor);
                 }
                 sent_name
             }
@@ -376,9 +376,9 @@ impl<'de> Deserializer<'de> for Value<'_, 'de> {
 
         // Structs with different names must have a field in common. For a struct variant, `name` is empty because the
         // variant name has already been compared.
-        input.is_plain = false;
+        self.is_plain = false;
         let has_same_name = sent_name == name || name.is_empty();
-        input.read_entries(entries, if has_same_name { &[] } else { fields }, visitor)
+        self.read_entries(entries, if has_same_name { &[] } else { fields }, visitor)
     }
 
     fn deserialize_enum<V: Visitor<'de>>(
@@ -387,29 +387,29 @@ impl<'de> Deserializer<'de> for Value<'_, 'de> {
         variants: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, Misfit> {
-        let Value { input, part } = self.without_options()?;
-        let (name, number, content) = match part {
+        self.unwrap_options()?;
+        let (name, number, content) = match self.part {
             Part::Variant { name, number, content } => (name, number, Some(content)),
             // As in JSON, the name alone stands for a variant without content.
-            Part::Leaf(Leaf::Str) => (<&str>::deserialize(&mut input.bytes)?, None, None),
+            Part::Leaf(Leaf::Str) => (<&str>::deserialize(&mut self.bytes)?, None, None),
             Part::Entries(entries @ (Entries::Map(..) | Entries::NamedMap)) => {
-                return input.variant_of_map(entries, variants, visitor);
+                return self.variant_of_map(entries, variants, visitor);
             }
             _ => return misfit("it is an enum here, and none there"),
         };
 
-        input.enter()?;
+        self.enter()?;
         // Plain postcard needs a number. Whether that selects the right variant is checked by `Chosen`.
-        input.is_plain &= number.is_some();
-        visitor.visit_enum(Chosen { input, name, number, content, variants })
+        self.is_plain &= number.is_some();
+        visitor.visit_enum(Chosen { input: self, name, number, content, variants })
     }
 
     /// Returns the answer that the serializer gave to the sender's type, so that both types use the same form. The
-    /// exception is a string that [is offered](Value::offers_text) as a text form.
+    /// exception is a string that [is offered](Input::offers_text) as a text form.
     fn is_human_readable(&self) -> bool {
-        let is_readable = self.input.is_named || self.offers_text();
+        let is_readable = self.is_named || self.offers_text();
         // A type that asks has two forms. If it is about to read the binary one, it must not get the bytes of a string.
-        self.input.has_two_forms.set(!is_readable);
+        self.has_two_forms.set(!is_readable);
         is_readable
     }
 }
@@ -425,7 +425,8 @@ impl<'de> Input<'de> {
         self.enter()?;
         self.is_plain = false;
 
-        let Some(Key::Value(Part::Leaf(Leaf::Str), content)) = self.next_key(&mut entries)? else {
+        let key = self.next_key(&mut entries)?;
+        let (Some(Key::Value(content)), Part::Leaf(Leaf::Str)) = (key, self.part) else {
             return misfit("it is an enum here, and none there");
         };
         let name = <&str>::deserialize(&mut self.bytes)?;
@@ -447,10 +448,10 @@ impl<'de> Input<'de> {
         visitor: V,
     ) -> Result<V::Value, Misfit> {
         self.enter()?;
-        let part = self.begin_part(content)?;
-        if let Part::Leaf(Leaf::Unit) = part {
+        self.begin_part(content)?;
+        if let Part::Leaf(Leaf::Unit) = self.part {
             return visitor.visit_borrowed_str(name);
         }
-        visitor.visit_map(NamedContent::new(self, name, part))
+        visitor.visit_map(NamedContent::new(name, self))
     }
 }

@@ -9,7 +9,7 @@ use serde::de::{
     value::BorrowedStrDeserializer,
 };
 
-use super::{Input, Misfit, Part, TypeRef, misfit, value::Value};
+use super::{Input, Misfit, Part, TypeRef, misfit};
 use crate::codec::schema::Leaf;
 
 /// The variant that the sender has chosen, for a receiver that expects an enum.
@@ -95,10 +95,13 @@ impl<'de> EnumAccess<'de> for Chosen<'_, 'de> {
 
 impl<'a, 'de> Chosen<'a, 'de> {
     /// Returns the deserializer for the content. A variant that was sent as a string has a unit as its content.
-    fn open(self) -> Result<Value<'a, 'de>, Misfit> {
+    fn open(self) -> Result<&'a mut Input<'de>, Misfit> {
         match self.content {
             Some(content) => self.input.open(content),
-            None => Ok(Value { input: self.input, part: Part::Leaf(Leaf::Unit) }),
+            None => {
+                self.input.part = Part::Leaf(Leaf::Unit);
+                Ok(self.input)
+            }
         }
     }
 }
@@ -108,13 +111,13 @@ impl<'de> VariantAccess<'de> for Chosen<'_, 'de> {
 
     fn unit_variant(self) -> Result<(), Misfit> {
         let is_known = self.variants.contains(&self.name);
-        let Value { input, part } = self.open()?;
-        match part {
+        let input = self.open()?;
+        match input.part {
             Part::Leaf(Leaf::Unit) => Ok(()),
             // `#[serde(other)]` catches variants that the receiver does not know.
             _ if !is_known => {
                 input.is_plain = false;
-                input.skip(part)
+                input.skip()
             }
             _ => misfit("its variant has a value there, and none here"),
         }
@@ -141,14 +144,14 @@ impl<'de> VariantAccess<'de> for Chosen<'_, 'de> {
 /// A variant as a map with one entry, for a receiver that takes any value. The name and the content are each
 /// taken when they are read.
 pub(super) struct NamedContent<'a, 'de> {
-    input: &'a mut Input<'de>,
     name: Option<&'de str>,
-    content: Option<Part<'de>>,
+    /// Its current value is the content.
+    content: Option<&'a mut Input<'de>>,
 }
 
 impl<'a, 'de> NamedContent<'a, 'de> {
-    pub(super) fn new(input: &'a mut Input<'de>, name: &'de str, content: Part<'de>) -> Self {
-        Self { input, name: Some(name), content: Some(content) }
+    pub(super) fn new(name: &'de str, content: &'a mut Input<'de>) -> Self {
+        Self { name: Some(name), content: Some(content) }
     }
 }
 
@@ -167,7 +170,7 @@ impl<'de> MapAccess<'de> for NamedContent<'_, 'de> {
 
     fn next_value_seed<T: DeserializeSeed<'de>>(&mut self, seed: T) -> Result<T::Value, Misfit> {
         match self.content.take() {
-            Some(part) => seed.deserialize(Value { input: self.input, part }),
+            Some(content) => seed.deserialize(content),
             None => misfit("a value was read before its key"),
         }
     }

@@ -123,7 +123,7 @@ fn a_recorded_message_is_read_by_later_versions() {
     assert!(
         replay::<Remark>(&record(&old(1)).unwrap())
             .unwrap_err()
-            .0
+            .to_string()
             .contains("#[serde(alias)]")
     );
 }

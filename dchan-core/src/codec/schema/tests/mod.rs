@@ -119,7 +119,7 @@ fn same<T: Serialize + DeserializeOwned + PartialEq + Debug>(values: &[T]) {
 
 #[track_caller]
 fn fails<A: Serialize, B: DeserializeOwned + Debug>(value: A) -> String {
-    send::<A, B>(&[value]).remove(0).unwrap_err().0
+    send::<A, B>(&[value]).remove(0).unwrap_err().to_string()
 }
 
 macro_rules! types {

@@ -74,7 +74,7 @@ fn a_new_variant_is_not_taken_for_the_one_in_its_place() {
     assert_eq!(got, [Some(open), None, Some(paid), None, Some(delete), None]);
     let why = fails::<_, Earlier>(New::Declined);
     assert!(why.contains(r#"#[serde(alias = "Declined")]"#), "{why}");
-    assert_eq!(received_as::<Earlier>(&New::Declined), Err(Misfit(why)));
+    assert_eq!(received_as::<Earlier>(&New::Declined), Err(Misfit::new(why)));
 }
 
 /// A comparison of the first elements, or of the first bytes of names, would miss these.
