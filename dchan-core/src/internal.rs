@@ -16,8 +16,8 @@ pub use crate::{
     },
     peers::PROXIED_TAG,
     text::{
-        TextForm, counted, escape, escape_json, floor_grapheme_boundary, is_invisible, plural,
-        quoted, shell_quoted, shortened,
+        TextForm, counted, escape, escape_json, floor_grapheme_boundary, is_invisible, plain_len,
+        plural, quoted, shell_quoted, shortened,
     },
 };
 // The interface between a node and the durable queues, which store jobs until they are done.

@@ -26,6 +26,39 @@ pub fn is_invisible(char: char) -> bool {
     }
 }
 
+/// Returns how many bytes at the start of a text have no quote, no backslash and no [invisible](is_invisible) character. It
+/// also stops at some visible characters, and always at the start of one.
+#[inline]
+pub fn plain_len(text: &[u8]) -> usize {
+    len_while(text, |byte| !(may_begin_invisible(byte) | (byte == b'"') | (byte == b'\\')))
+}
+
+/// Returns `true` for each byte with which an invisible character can begin.
+#[inline]
+fn may_begin_invisible(byte: u8) -> bool {
+    let is_control = (byte < b' ') | (byte == 0x7f);
+    is_control | (byte == 0xc2) | (byte == 0xd8) | matches!(byte, 0xe1..=0xe3) | (byte == 0xef)
+}
+
+/// Returns how many bytes at the start of a text pass a check, which should have no branch.
+#[inline]
+fn len_while(text: &[u8], passes: impl Fn(u8) -> bool) -> usize {
+    const BLOCK_LEN: usize = 16;
+
+    let mut len = 0;
+    // In Japanese or Arabic, few characters are followed by one that passes.
+    if text.first().is_some_and(|byte| passes(*byte)) {
+        for block in text.as_chunks::<BLOCK_LEN>().0 {
+            // Without an early exit, the compiler checks the whole block with a few vector instructions.
+            if !block.iter().fold(true, |all, byte| all & passes(*byte)) {
+                break;
+            }
+            len += BLOCK_LEN;
+        }
+    }
+    len + text[len..].iter().take_while(|byte| passes(**byte)).count()
+}
+
 /// The form in which [`escape`] writes a text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TextForm {
@@ -49,19 +82,33 @@ impl TextForm {
             _ => is_invisible(char),
         }
     }
+
+    /// Returns the first character that is escaped, and its position.
+    fn find_in(self, text: &str) -> Option<(usize, char)> {
+        let is_reversible = self == Self::Reversible;
+        let is_kept = |byte| !(may_begin_invisible(byte) | (is_reversible & (byte == b'\\')));
+
+        let mut at = 0;
+        loop {
+            at += len_while(&text.as_bytes()[at..], is_kept);
+            let char = text[at..].chars().next()?;
+            if self.escapes(char) {
+                return Some((at, char));
+            }
+            at += char.len_utf8();
+        }
+    }
 }
 
 /// Escapes the [invisible](is_invisible) characters of a text.
 pub fn escape(text: &str, form: TextForm) -> Cow<'_, str> {
-    if !text.contains(|char| form.escapes(char)) {
-        return text.into();
-    }
+    let mut escaped = String::new();
+    let mut rest = text;
+    while let Some((at, char)) = form.find_in(rest) {
+        escaped += &rest[..at];
+        rest = &rest[at + char.len_utf8()..];
 
-    let mut escaped = String::with_capacity(text.len());
-    for char in text.chars() {
-        if !form.escapes(char) {
-            escaped.push(char);
-        } else if form == TextForm::Json {
+        if form == TextForm::Json {
             // No invisible character needs more than four digits.
             escaped += &format!("\\u{:04x}", u32::from(char));
         } else if char == '\0' {
@@ -70,16 +117,16 @@ pub fn escape(text: &str, form: TextForm) -> Cow<'_, str> {
             escaped.extend(char.escape_default());
         }
     }
-    escaped.into()
+
+    if escaped.is_empty() {
+        text.into()
+    } else {
+        (escaped + rest).into()
+    }
 }
 
-/// Like [`escape`] with [`TextForm::Json`], and faster. The JSON must be valid.
+/// Like [`escape`] with [`TextForm::Json`], and keeps the string if it has nothing to escape.
 pub fn escape_json(json: String) -> String {
-    // Within ASCII, JSON has escaped all other invisible characters itself.
-    if json.is_ascii() && !json.contains('\x7f') {
-        return json;
-    }
-
     match escape(&json, TextForm::Json) {
         Cow::Borrowed(_) => json,
         Cow::Owned(escaped) => escaped,
@@ -169,6 +216,25 @@ mod tests {
             assert!(line.starts_with('\\') && line.bytes().all(|byte| byte.is_ascii_graphic()));
             assert_eq!([&lines, &reversible], [&line; 2]);
             assert_eq!(json.len(), r"\u0000".len(), "{json}");
+        }
+    }
+
+    #[test]
+    fn no_invisible_character_passes_for_plain() {
+        for char in ('\0'..=char::MAX).filter(|char| is_invisible(*char)) {
+            assert_eq!(plain_len(char.to_string().as_bytes()), 0, "{char:?}");
+        }
+    }
+
+    #[test]
+    fn a_character_is_escaped_at_any_place_in_a_long_text() {
+        for len in 0..40 {
+            let run = "ä".repeat(len / 2) + &"x".repeat(len % 2);
+            let text = format!("{run}\u{202e}{run}の\\{run}");
+            assert_eq!(
+                escape(&text, TextForm::Reversible),
+                format!(r"{run}\u{{202e}}{run}の\\{run}")
+            );
         }
     }
 

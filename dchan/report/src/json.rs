@@ -10,8 +10,11 @@ mod value;
 use std::fmt::Write;
 
 use bytes::Bytes;
-use dchan_core::internal::{TextForm, escape, is_invisible};
-use serde::de::{DeserializeSeed, Deserializer, Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
+use dchan_core::internal::{TextForm, escape, is_invisible, plain_len};
+use serde::{
+    Serialize,
+    de::{DeserializeSeed, Deserializer, Error, IgnoredAny, MapAccess, SeqAccess, Visitor},
+};
 
 pub use self::{
     answer::JsonAnswer,
@@ -33,6 +36,9 @@ pub struct JsonWriter<'a> {
 
 /// The only key, in JSON form, of the map that represents serde_json's `RawValue` in a message.
 const RAW_JSON_KEY: &str = "\"$serde_json::private::RawValue\"";
+
+/// The length of the longest number, which is `i128::MIN`.
+const MAX_SCALAR_LEN: usize = 40;
 
 /// Writes a map key, which is always a string in JSON.
 struct Key<'a>(JsonWriter<'a>);
@@ -57,9 +63,25 @@ impl<'a> JsonWriter<'a> {
         JsonWriter::new(self.to, self.limit)
     }
 
-    /// Appends a value, and fails if the output then exceeds the limit.
-    fn put<E: Error>(self, value: impl std::fmt::Display) -> Result<(), E> {
-        write!(self.to, "{value}").map_err(E::custom)?;
+    /// Appends JSON, and fails if the output then exceeds the limit.
+    fn put<E: Error>(self, json: &str) -> Result<(), E> {
+        self.to.push_str(json);
+        self.check_length()
+    }
+
+    /// Like [`put`](Self::put), for a number or a bool.
+    fn put_scalar<E: Error>(self, value: impl Serialize) -> Result<(), E> {
+        let mut buffer = [0; MAX_SCALAR_LEN];
+        let mut unused = &mut buffer[..];
+        serde_json::to_writer(&mut unused, &value).map_err(E::custom)?;
+
+        let len = MAX_SCALAR_LEN - unused.len();
+        self.put(str::from_utf8(&buffer[..len]).map_err(E::custom)?)
+    }
+
+    /// Like [`put`](Self::put), for a text that becomes a string.
+    fn put_text<E: Error>(self, text: &str) -> Result<(), E> {
+        JsonText(text).write_to(self.to).map_err(E::custom)?;
         self.check_length()
     }
 
@@ -85,20 +107,27 @@ impl<'a> JsonWriter<'a> {
     }
 
     /// Writes a map whose first key has already been read. `first` is that key as JSON, or `None` if the map is empty.
-    pub fn map<'de, A: MapAccess<'de>>(
+    pub fn map<'de, A: MapAccess<'de>>(self, first: Option<&str>, map: A) -> Result<(), A::Error> {
+        let start = self.to.len();
+        self.to.push('{');
+        self.to.push_str(first.unwrap_or_default());
+        self.finish_map(start, map)
+    }
+
+    /// Writes the rest of a map. From `start` on, the output has its brace and, unless the map is empty, its first key.
+    fn finish_map<'de, A: MapAccess<'de>>(
         mut self,
-        first: Option<&str>,
+        start: usize,
         mut map: A,
     ) -> Result<(), A::Error> {
-        if first == Some(RAW_JSON_KEY) {
-            return self.raw(&map.next_value::<String>()?);
+        match &self.to[start + 1..] {
+            "" => return self.put("}"),
+            RAW_JSON_KEY => {
+                self.to.truncate(start);
+                return self.raw(&map.next_value::<String>()?);
+            }
+            _ => {}
         }
-
-        self.to.push('{');
-        let Some(first) = first else {
-            return self.put('}');
-        };
-        self.to.push_str(first);
 
         loop {
             self.to.push(':');
@@ -113,7 +142,7 @@ impl<'a> JsonWriter<'a> {
                 break;
             }
         }
-        self.put('}')
+        self.put("}")
     }
 }
 
@@ -135,7 +164,7 @@ impl<'de> DeserializeSeed<'de> for Key<'_> {
         // A key of another type, such as a number, is written again as a string.
         if !self.0.to[begin..].starts_with('"') {
             let key = self.0.to.split_off(begin);
-            self.0.put(JsonText(&key))?;
+            self.0.put_text(&key)?;
         }
         Ok(())
     }
@@ -145,7 +174,7 @@ macro_rules! numbers {
     ($($name:ident($type:ty))*) => {
         $(
             fn $name<E: Error>(self, value: $type) -> Result<(), E> {
-                self.put(value)
+                self.put_scalar(value)
             }
         )*
     };
@@ -156,26 +185,19 @@ impl<'de> Visitor<'de> for JsonWriter<'_> {
 
     numbers! {
         visit_bool(bool) visit_i8(i8) visit_i16(i16) visit_i32(i32) visit_i64(i64) visit_i128(i128)
-        visit_u8(u8) visit_u16(u16) visit_u32(u32) visit_u64(u64) visit_u128(u128)
+        visit_u8(u8) visit_u16(u16) visit_u32(u32) visit_u64(u64) visit_u128(u128) visit_f32(f32)
+        visit_f64(f64)
     }
 
     fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("any value")
     }
 
-    fn visit_f32<E: Error>(self, value: f32) -> Result<(), E> {
-        self.put(serde_json::to_string(&value).map_err(E::custom)?)
-    }
-
-    fn visit_f64<E: Error>(self, value: f64) -> Result<(), E> {
-        self.put(serde_json::to_string(&value).map_err(E::custom)?)
-    }
-
     fn visit_str<E: Error>(self, value: &str) -> Result<(), E> {
         // A text that exceeds the limit is cut just behind it. The write still fails, but does not escape the whole
         // text, which could take six times its size.
         let end = value.ceil_char_boundary(self.limit);
-        self.put(JsonText(&value[..end]))
+        self.put_text(&value[..end])
     }
 
     fn visit_bytes<E: Error>(self, value: &[u8]) -> Result<(), E> {
@@ -187,7 +209,7 @@ impl<'de> Visitor<'de> for JsonWriter<'_> {
             None => {
                 // As with a text, bytes beyond the limit need not be converted for the write to fail.
                 let start = &value[..value.len().min(self.limit)];
-                self.put(serde_json::to_string(start).map_err(E::custom)?)
+                self.put(&serde_json::to_string(start).map_err(E::custom)?)
             }
         }
     }
@@ -219,20 +241,17 @@ impl<'de> Visitor<'de> for JsonWriter<'_> {
         }
 
         self.to.truncate(end);
-        self.put(']')
+        self.put("]")
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<(), A::Error> {
-        // The first key is read aside, because it tells whether the map stands for a `RawValue`.
-        let mut first = String::new();
-        match map.next_key_seed(Key(JsonWriter::new(&mut first, self.limit))) {
-            Ok(key) => self.map(key.map(|()| &first[..]), map),
-            Err(error) => {
-                // A preview shows the start of a key that is too long.
-                self.put(format_args!("{{{first}"))?;
-                Err(error)
-            }
-        }
+        let start = self.to.len();
+        self.to.push('{');
+
+        // The key of a `RawValue` is removed again, so it may pass the limit.
+        let limit = self.limit.saturating_add(RAW_JSON_KEY.len());
+        map.next_key_seed(Key(JsonWriter::new(self.to, limit)))?;
+        self.finish_map(start, map)
     }
 }
 
@@ -241,6 +260,13 @@ pub struct JsonText<'a>(pub &'a str);
 
 impl std::fmt::Display for JsonText<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.write_to(f)
+    }
+}
+
+impl JsonText<'_> {
+    /// Writing to a `String` is much quicker than through a formatter.
+    fn write_to(&self, f: &mut impl Write) -> std::fmt::Result {
         f.write_char('"')?;
 
         // What needs no escape is written in long runs. The current one begins at `written`.
@@ -262,34 +288,8 @@ impl std::fmt::Display for JsonText<'_> {
     }
 }
 
-/// Returns how many bytes at the start of a text are [plain](is_plain).
-fn plain_len(text: &[u8]) -> usize {
-    const BLOCK_LEN: usize = 16;
-
-    let mut len = 0;
-    // In Japanese or Arabic, few characters are followed by a plain one.
-    if text.first().is_some_and(|byte| is_plain(*byte)) {
-        for block in text.as_chunks::<BLOCK_LEN>().0 {
-            // Without an early exit, the compiler checks the whole block with a few vector instructions.
-            if !block.iter().fold(true, |all, byte| all & is_plain(*byte)) {
-                break;
-            }
-            len += BLOCK_LEN;
-        }
-    }
-    len + text[len..].iter().take_while(|byte| is_plain(**byte)).count()
-}
-
-/// Returns `false` for each byte with which a character that needs an escape can begin.
-fn is_plain(byte: u8) -> bool {
-    let is_escaped_ascii = (byte < b' ') | (byte == b'"') | (byte == b'\\') | (byte == 0x7f);
-    let may_begin_invisible =
-        (byte == 0xc2) | (byte == 0xd8) | matches!(byte, 0xe1..=0xe3) | (byte == 0xef);
-    !(is_escaped_ascii | may_begin_invisible)
-}
-
 /// Writes a character as `serde_json` would escape it.
-fn write_escape(char: char, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+fn write_escape(char: char, f: &mut impl Write) -> std::fmt::Result {
     match char {
         '"' => f.write_str(r#"\""#),
         '\\' => f.write_str(r"\\"),
@@ -319,7 +319,6 @@ mod tests {
     use std::collections::BTreeMap;
 
     use dchan_core::internal::escape_json;
-    use serde::Serialize;
 
     use super::*;
 
@@ -363,10 +362,15 @@ mod tests {
     }
 
     #[test]
-    fn no_invisible_character_passes_for_plain() {
-        for char in ('\0'..=char::MAX).filter(|char| is_invisible(*char)) {
-            assert_eq!(plain_len(char.to_string().as_bytes()), 0, "{char:?}");
-        }
+    fn the_longest_numbers_are_written() {
+        let mut text = String::new();
+        JsonWriter::new(&mut text, 100)
+            .visit_i128::<serde_json::Error>(i128::MIN)
+            .unwrap();
+        JsonWriter::new(&mut text, 100)
+            .visit_f64::<serde_json::Error>(-f64::MIN_POSITIVE)
+            .unwrap();
+        assert_eq!(text, format!("{}-2.2250738585072014e-308", i128::MIN));
     }
 
     #[test]

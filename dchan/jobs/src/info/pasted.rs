@@ -233,10 +233,15 @@ pub(super) fn on_one_line(text: &str) -> String {
 }
 
 fn letters(text: &str) -> String {
-    text.chars()
-        .filter(|char| char.is_alphanumeric())
-        .flat_map(char::to_lowercase)
-        .collect()
+    let mut letters = String::with_capacity(text.len());
+    for char in text.chars() {
+        if char.is_ascii_alphanumeric() {
+            letters.push(char.to_ascii_lowercase());
+        } else if !char.is_ascii() && char.is_alphanumeric() {
+            letters.extend(char.to_lowercase());
+        }
+    }
+    letters
 }
 
 #[cfg(test)]

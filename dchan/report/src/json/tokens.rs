@@ -3,7 +3,7 @@
 //! A tree of values can take a hundred times the memory of its text. The tokens have the size of the message that they
 //! become, which is about that of the text.
 
-use std::{cell::Cell, fmt};
+use std::{cell::Cell, cmp::Ordering, fmt};
 
 use serde::{
     Deserialize, Deserializer, Serialize, Serializer,
@@ -14,20 +14,18 @@ use serde::{
 /// The reason why tokens can always be decoded.
 const OWN_TOKENS: &str = "the parser has written whole tokens";
 
-#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
-enum Token<'a> {
-    Null,
-    Bool(bool),
-    Unsigned(u64),
-    Negative(i64),
-    Float(f64),
-    Text(&'a str),
-    /// Its values follow, and then `End`.
-    Array,
-    /// Its keys and values follow in turn, and then `End`. The keys are texts, in ascending order.
-    Object,
-    End,
-}
+// Each token begins with one of these bytes. The first five are followed by a value.
+const BOOL: u8 = 0;
+const UNSIGNED: u8 = 1;
+const NEGATIVE: u8 = 2;
+const FLOAT: u8 = 3;
+const TEXT: u8 = 4;
+const NULL: u8 = 5;
+/// Its values follow, and then [`END`].
+const ARRAY: u8 = 6;
+/// Its keys and values follow in turn, and then [`END`]. The keys are texts, in ascending order.
+const OBJECT: u8 = 7;
+const END: u8 = 8;
 
 /// Writes the tokens of a value while `serde_json` parses it.
 pub(super) struct TokenWriter {
@@ -49,14 +47,9 @@ struct Field {
     end: u32,
 }
 
-/// Reads tokens. It advances through a shared reference, because that is all that `Serialize` gets.
+/// Reads tokens. Serializing it consumes the next value, through a shared reference, because that is all that `Serialize`
+/// gets.
 pub(super) struct TokenReader<'a>(Cell<&'a [u8]>);
-
-/// A value whose first token has been read. It can be used once, and before anything that follows it.
-pub(super) struct Part<'a> {
-    first: Token<'a>,
-    rest: &'a TokenReader<'a>,
-}
 
 impl TokenWriter {
     pub(super) fn new(text_len: usize, limit: u32) -> Self {
@@ -73,7 +66,9 @@ impl TokenWriter {
 
     /// Parses a text that has exactly one value.
     pub(super) fn parse(&mut self, text: &[u8]) -> serde_json::Result<()> {
-        let mut from = serde_json::Deserializer::from_slice(text);
+        // One check of the whole text is quicker than one for each string.
+        let text = str::from_utf8(text).map_err(Error::custom)?;
+        let mut from = serde_json::Deserializer::from_str(text);
         self.deserialize(&mut from)?;
         from.end()
     }
@@ -84,17 +79,7 @@ impl TokenWriter {
 
     /// Returns whether the value has a float of the size that an integer beyond 64 bits has.
     pub(super) fn has_huge_float(&self) -> bool {
-        if !self.has_met_huge_float {
-            return false;
-        }
-
-        let reader = TokenReader::new(&self.tokens);
-        while !reader.0.get().is_empty() {
-            if matches!(reader.next_token(), Token::Float(float) if is_huge(float)) {
-                return true;
-            }
-        }
-        false
+        self.has_met_huge_float && is_huge(TokenReader::new(&self.tokens).skip())
     }
 
     pub(super) fn into_tokens(self) -> Box<[u8]> {
@@ -102,8 +87,9 @@ impl TokenWriter {
     }
 
     #[inline]
-    fn put<E: Error>(&mut self, token: Token<'_>) -> Result<(), E> {
-        postcard::serialize_with_flavor(&token, &mut self.tokens).map_err(E::custom)?;
+    fn put<E: Error>(&mut self, tag: u8, value: impl Serialize) -> Result<(), E> {
+        self.tokens.push(tag);
+        postcard::serialize_with_flavor(&value, &mut self.tokens).map_err(E::custom)?;
         if self.is_beyond_limit() {
             return Err(E::custom("too long"));
         }
@@ -120,16 +106,18 @@ impl TokenWriter {
     fn sort_fields(&mut self, outer_fields: usize) {
         let Self { tokens, fields, sorted, .. } = self;
         let fields = &mut fields[outer_fields..];
-        if fields.is_sorted_by(|one, next| one.key(tokens) < next.key(tokens)) {
+        if fields.is_sorted_by(|one, next| one.compare(*next, tokens).is_lt()) {
             return;
         }
 
         let start = fields[0].start as usize;
-        fields.sort_unstable_by_key(|field| (field.key(tokens), field.start));
+        fields.sort_unstable_by(|one, other| {
+            one.compare(*other, tokens).then(one.start.cmp(&other.start))
+        });
 
         sorted.clear();
         sorted.reserve(tokens.len() - start);
-        for equal in fields.chunk_by(|one, next| one.key(tokens) == next.key(tokens)) {
+        for equal in fields.chunk_by(|one, next| one.compare(*next, tokens).is_eq()) {
             let last = equal[equal.len() - 1];
             sorted.extend_from_slice(&tokens[last.start as usize..last.end as usize]);
         }
@@ -155,38 +143,38 @@ impl<'de> Visitor<'de> for &mut TokenWriter {
     }
 
     fn visit_unit<E: Error>(self) -> Result<(), E> {
-        self.put(Token::Null)
+        self.put(NULL, ())
     }
 
     fn visit_bool<E: Error>(self, value: bool) -> Result<(), E> {
-        self.put(Token::Bool(value))
+        self.put(BOOL, value)
     }
 
     fn visit_u64<E: Error>(self, value: u64) -> Result<(), E> {
-        self.put(Token::Unsigned(value))
+        self.put(UNSIGNED, value)
     }
 
     fn visit_i64<E: Error>(self, value: i64) -> Result<(), E> {
-        self.put(Token::Negative(value))
+        self.put(NEGATIVE, value)
     }
 
     fn visit_f64<E: Error>(self, value: f64) -> Result<(), E> {
         self.has_met_huge_float |= is_huge(value);
-        self.put(Token::Float(value))
+        self.put(FLOAT, value)
     }
 
     fn visit_str<E: Error>(self, value: &str) -> Result<(), E> {
-        self.put(Token::Text(value))
+        self.put(TEXT, value)
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<(), A::Error> {
-        self.put(Token::Array)?;
+        self.put(ARRAY, ())?;
         while items.next_element_seed(&mut *self)?.is_some() {}
-        self.put(Token::End)
+        self.put(END, ())
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut object: A) -> Result<(), A::Error> {
-        self.put(Token::Object)?;
+        self.put(OBJECT, ())?;
 
         let outer_fields = self.fields.len();
         let mut start = self.position();
@@ -199,16 +187,28 @@ impl<'de> Visitor<'de> for &mut TokenWriter {
 
         self.sort_fields(outer_fields);
         self.fields.truncate(outer_fields);
-        self.put(Token::End)
+        self.put(END, ())
     }
 }
 
 impl Field {
+    /// Compares the keys of two fields.
+    #[inline]
+    fn compare(self, other: Self, tokens: &[u8]) -> Ordering {
+        let own = self.key(tokens);
+        let other = other.key(tokens);
+        // Most keys differ in their first letter, which needs no call of `memcmp`.
+        own.first().cmp(&other.first()).then_with(|| own.cmp(other))
+    }
+
     /// Returns the key as bytes, which sort as its text does and need no check for UTF-8.
     #[inline]
     fn key(self, tokens: &[u8]) -> &[u8] {
         let after_tag = &tokens[self.start as usize + 1..];
-        postcard::from_bytes(after_tag).expect(OWN_TOKENS)
+        match *after_tag {
+            [len @ ..0x80, ref rest @ ..] => &rest[..usize::from(len)],
+            _ => postcard::from_bytes(after_tag).expect(OWN_TOKENS),
+        }
     }
 }
 
@@ -222,86 +222,88 @@ impl<'a> TokenReader<'a> {
         Self(Cell::new(tokens))
     }
 
-    /// Begins the next value, or returns `None` at the end of an array or object.
-    #[inline]
-    fn next_part(&'a self) -> Option<Part<'a>> {
-        let part = self.value();
-        if matches!(part.first, Token::End) {
-            None
-        } else {
-            Some(part)
-        }
-    }
-
-    /// Begins a value where one must follow.
-    #[inline]
-    pub(super) fn value(&'a self) -> Part<'a> {
-        Part { first: self.next_token(), rest: self }
-    }
-
-    #[inline]
-    fn next_token(&self) -> Token<'a> {
-        let (token, rest) = postcard::take_from_bytes(self.0.get()).expect(OWN_TOKENS);
-        self.0.set(rest);
-        token
-    }
-}
-
-impl Part<'_> {
-    /// Returns the field of an object with this name, or the item of an array at this position.
-    pub(super) fn child(self, name: &str) -> Option<Self> {
-        match self.first {
-            Token::Array => {
+    /// Moves into the next value, to the field of an object with this name, or to the item of an array at this position.
+    pub(super) fn enter(&self, name: &str) -> Option<()> {
+        match self.take() {
+            ARRAY => {
                 for _ in 0..name.parse::<usize>().ok()? {
-                    self.rest.next_part()?.skip();
+                    self.has_more().then(|| self.skip())?;
                 }
-                self.rest.next_part()
+                self.has_more().then_some(())
             }
-            Token::Object => {
-                while self.rest.next_part()?.first != Token::Text(name) {
-                    self.rest.value().skip();
+            OBJECT => {
+                while self.has_more() {
+                    if self.take::<(u8, &str)>() == (TEXT, name) {
+                        return Some(());
+                    }
+                    self.skip();
                 }
-                Some(self.rest.value())
+                None
             }
             _ => None,
         }
     }
 
-    fn skip(self) {
-        if matches!(self.first, Token::Array | Token::Object) {
-            while let Some(part) = self.rest.next_part() {
-                part.skip();
+    /// Skips the next value, and returns the magnitude of its largest float, or 0 if it has none.
+    fn skip(&self) -> f64 {
+        let mut largest = 0.0;
+        match self.take() {
+            BOOL => _ = self.take::<bool>(),
+            UNSIGNED => _ = self.take::<u64>(),
+            NEGATIVE => _ = self.take::<i64>(),
+            FLOAT => largest = self.take::<f64>().abs(),
+            TEXT => _ = self.take::<&[u8]>(),
+            ARRAY | OBJECT => {
+                while self.has_more() {
+                    largest = self.skip().max(largest);
+                }
             }
+            _ => {}
         }
+        largest
+    }
+
+    /// Returns whether an array or an object goes on. If not, its end is consumed.
+    #[inline]
+    fn has_more(&self) -> bool {
+        let rest = self.0.get().strip_prefix(&[END]);
+        rest.inspect(|rest| self.0.set(rest)).is_none()
+    }
+
+    #[inline]
+    fn take<T: Deserialize<'a>>(&self) -> T {
+        let (value, rest) = postcard::take_from_bytes(self.0.get()).expect(OWN_TOKENS);
+        self.0.set(rest);
+        value
     }
 }
 
-impl Serialize for Part<'_> {
+impl Serialize for TokenReader<'_> {
     /// Makes the same calls as `serde_json::Value`, but announces no lengths.
     fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        match self.first {
-            Token::Null => to.serialize_unit(),
-            Token::Bool(value) => to.serialize_bool(value),
-            Token::Unsigned(value) => to.serialize_u64(value),
-            Token::Negative(value) => to.serialize_i64(value),
-            Token::Float(value) => to.serialize_f64(value),
-            Token::Text(value) => to.serialize_str(value),
-            Token::Array => {
+        match self.take() {
+            NULL => to.serialize_unit(),
+            BOOL => to.serialize_bool(self.take()),
+            UNSIGNED => to.serialize_u64(self.take()),
+            NEGATIVE => to.serialize_i64(self.take()),
+            FLOAT => to.serialize_f64(self.take()),
+            TEXT => to.serialize_str(self.take()),
+            ARRAY => {
                 let mut items = to.serialize_seq(None)?;
-                while let Some(item) = self.rest.next_part() {
-                    items.serialize_element(&item)?;
+                while self.has_more() {
+                    items.serialize_element(self)?;
                 }
                 items.end()
             }
-            Token::Object => {
+            OBJECT => {
                 let mut object = to.serialize_map(None)?;
-                while let Some(key) = self.rest.next_part() {
-                    object.serialize_key(&key)?;
-                    object.serialize_value(&self.rest.value())?;
+                while self.has_more() {
+                    object.serialize_key(self)?;
+                    object.serialize_value(self)?;
                 }
                 object.end()
             }
-            Token::End => unreachable!("no value begins with an end"),
+            _ => unreachable!("{OWN_TOKENS}"),
         }
     }
 }

@@ -60,8 +60,8 @@ impl Json {
     /// The part at a path: names of fields, and positions in lists, with dots between them. `None` if there is none.
     pub fn at(&self, path: &str) -> Option<Value> {
         let reader = TokenReader::new(&self.tokens);
-        let part = path.split('.').try_fold(reader.value(), |part, name| part.child(name))?;
-        serde_json::to_value(part).ok()
+        path.split('.').try_for_each(|name| reader.enter(name))?;
+        serde_json::to_value(reader).ok()
     }
 }
 
@@ -112,7 +112,7 @@ impl Serialize for Json {
     /// can read it.
     fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
         if to.is_human_readable() {
-            return TokenReader::new(&self.tokens).value().serialize(to);
+            return TokenReader::new(&self.tokens).serialize(to);
         }
 
         // postcard cannot encode a list of unknown length. That failure makes dchan fall back to its encoding with
@@ -176,6 +176,14 @@ mod tests {
                 assert_eq!(json.at(path).as_ref(), value.pointer(&pointer), "{path} of {text}");
             }
         }
+    }
+
+    #[test]
+    fn long_keys_are_sorted_too() {
+        let long = "k".repeat(200);
+        let sorted = format!(r#"{{"a":1,"{long}a":2,"{long}b":3}}"#);
+        let json = Json::read(format!(r#"{{"{long}b":3,"a":1,"{long}a":2}}"#).as_bytes()).unwrap();
+        assert_eq!(serde_json::to_string(&json).unwrap(), sorted);
     }
 
     #[test]
