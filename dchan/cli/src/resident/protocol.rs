@@ -9,7 +9,8 @@ use std::{collections::HashMap, time::Duration};
 use bytes::Bytes;
 use dchan::{Headers, JobId};
 use dchan_report::internal::{JsonText, without_bom};
-use serde_json::{Value, value::RawValue};
+use serde::de::{DeserializeOwned, IgnoredAny};
+use serde_json::value::RawValue;
 
 use crate::{escape::Excerpt, subprocess::Outcome};
 
@@ -25,6 +26,10 @@ pub(super) const NO_ANSWER: &str = "null";
 
 /// The outcome that an answer states, or what is wrong with the answer.
 pub(super) type StatedOutcome = Result<Outcome, &'static str>;
+
+/// The fields of a line. They stay text, because as a tree of values, a reply would take many times its size, and a long integer
+/// in it would be rounded before it can be refused.
+type Fields<'a> = HashMap<String, &'a RawValue>;
 
 /// What a line of the command's stdout is.
 #[derive(Debug)]
@@ -104,16 +109,23 @@ pub(super) fn parse(line: &[u8]) -> OutputLine {
     }
 
     let json = without_bom(line);
-    let value: Value = match serde_json::from_slice(json) {
-        Ok(value) => value,
+    let fields = match serde_json::from_slice::<Fields<'_>>(json) {
+        Ok(fields) => fields,
+        // The word is somewhere within a value that is no object.
+        Err(_)
+            if !json.trim_ascii_start().starts_with(b"{")
+                && serde_json::from_slice::<IgnoredAny>(json).is_ok() =>
+        {
+            return OutputLine::Output;
+        }
         Err(error) => return OutputLine::Garbled(error.to_string()),
     };
 
-    match (value.get("id"), value.get("outcome")) {
-        (Some(id), Some(_)) => OutputLine::Answer(parse_id(id), parse_outcome(&value, json)),
-        (None, Some(_)) => OutputLine::Garbled("it has no `id`".into()),
+    match (fields.contains_key("id"), fields.contains_key("outcome")) {
+        (true, true) => OutputLine::Answer(parse_id(&fields), parse_outcome(&fields)),
+        (false, true) => OutputLine::Garbled("it has no `id`".into()),
         // The word is somewhere within the value, as in a job that the command has printed.
-        (_, None) => OutputLine::Output,
+        (_, false) => OutputLine::Output,
     }
 }
 
@@ -123,12 +135,10 @@ pub(super) fn parse_item(line: &[u8]) -> Option<ItemLine> {
         return None;
     }
 
-    // The item stays text. As a `Value`, a long integer in it would be rounded before it can be refused.
-    let error = match serde_json::from_slice::<HashMap<String, &RawValue>>(without_bom(line)) {
+    let error = match serde_json::from_slice::<Fields<'_>>(without_bom(line)) {
         Ok(fields) => {
             let item = Bytes::copy_from_slice(fields.get("item")?.get().as_bytes());
-            let id = fields.get("id").and_then(|id| serde_json::from_str(id.get()).ok());
-            return Some(ItemLine::Item(id.as_ref().and_then(parse_id), item));
+            return Some(ItemLine::Item(parse_id(&fields), item));
         }
         Err(error) => error,
     };
@@ -150,11 +160,11 @@ fn has_text(line: &[u8], text: &str) -> bool {
 /// `needs_answer`, a `done` counts only if its `answer` can be read.
 pub(super) fn extract_answers(line: &[u8], needs_answer: bool) -> Vec<(JobId, StatedOutcome)> {
     let mut answers = Vec::new();
-    for (object, json) in embedded_objects(line) {
-        if let Some(id) = parse_id(&object["id"])
-            && object.get("outcome").is_some()
+    for fields in embedded_objects(line) {
+        if let Some(id) = parse_id(&fields)
+            && fields.contains_key("outcome")
         {
-            answers.push((id, parse_outcome(&object, json)));
+            answers.push((id, parse_outcome(&fields)));
         }
     }
 
@@ -201,8 +211,8 @@ fn ids_in(text: &str) -> impl Iterator<Item = JobId> {
     words.filter(|word| word.len() == ID_LEN).filter_map(|word| word.parse().ok())
 }
 
-/// Returns the JSON objects that stand between other text, each with its own text.
-fn embedded_objects(line: &[u8]) -> Vec<(Value, &[u8])> {
+/// Returns the JSON objects that stand between other text.
+fn embedded_objects(line: &[u8]) -> Vec<Fields<'_>> {
     let mut objects = Vec::new();
     let mut rest = line;
     let mut false_starts = 0;
@@ -212,9 +222,8 @@ fn embedded_objects(line: &[u8]) -> Vec<(Value, &[u8])> {
     {
         let mut values = serde_json::Deserializer::from_slice(&rest[start..]).into_iter();
         if let Some(Ok(object)) = values.next() {
-            let end = start + values.byte_offset();
-            objects.push((object, &rest[start..end]));
-            rest = &rest[end..];
+            objects.push(object);
+            rest = &rest[start + values.byte_offset()..];
         } else {
             false_starts += 1;
             rest = &rest[start + 1..];
@@ -243,19 +252,24 @@ fn first_word(value: &str) -> &str {
         .unwrap_or_default()
 }
 
-fn parse_id(id: &Value) -> Option<JobId> {
-    id.as_str()?.parse().ok()
+/// Returns `None` if the field is missing, or has another type.
+fn field<T: DeserializeOwned>(fields: &Fields<'_>, name: &str) -> Option<T> {
+    serde_json::from_str(fields.get(name)?.get()).ok()
 }
 
-fn parse_outcome(answer: &Value, json: &[u8]) -> StatedOutcome {
-    match answer["outcome"].as_str() {
-        Some("done") if answer["answer"].is_null() => Ok(Outcome::Done(NO_ANSWER.into())),
+fn parse_id(fields: &Fields<'_>) -> Option<JobId> {
+    field::<String>(fields, "id")?.parse().ok()
+}
+
+fn parse_outcome(answer: &Fields<'_>) -> StatedOutcome {
+    match field::<String>(answer, "outcome").as_deref() {
         Some("done") => {
-            reply_as_written(json).map(Outcome::Done).ok_or("its `answer` cannot be read")
+            let reply = answer.get("answer").map_or(NO_ANSWER, |reply| reply.get());
+            Ok(Outcome::Done(Bytes::copy_from_slice(reply.as_bytes())))
         }
         Some("fail") => Ok(Outcome::Failed(reason_of(answer))),
         Some("refuse") => Ok(Outcome::Refused(reason_of(answer))),
-        Some("snooze") => match answer["seconds"].as_f64().map(Duration::try_from_secs_f64) {
+        Some("snooze") => match field(answer, "seconds").map(Duration::try_from_secs_f64) {
             Some(Ok(time)) => Ok(Outcome::Snoozed(time)),
             _ => Err("`snooze` needs `seconds`, a number of at least 0"),
         },
@@ -263,23 +277,17 @@ fn parse_outcome(answer: &Value, json: &[u8]) -> StatedOutcome {
     }
 }
 
-/// Returns the text of the field `answer`. As a [`Value`], a long integer in it would be rounded before it can be refused.
-fn reply_as_written(json: &[u8]) -> Option<Bytes> {
-    let fields: HashMap<String, &RawValue> = serde_json::from_slice(json).ok()?;
-    Some(Bytes::copy_from_slice(fields.get("answer")?.get().as_bytes()))
-}
-
-fn reason_of(answer: &Value) -> String {
-    match &answer["reason"] {
-        Value::String(reason) => reason.clone(),
-        Value::Null => "the command gave no reason".into(),
-        other => other.to_string(),
+/// Returns a string's text, and any other reason as it was written.
+fn reason_of(answer: &Fields<'_>) -> String {
+    match answer.get("reason").map(|reason| reason.get()) {
+        None | Some("null") => "the command gave no reason".into(),
+        Some(json) => serde_json::from_str(json).unwrap_or_else(|_| json.to_owned()),
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use serde_json::{Value, json};
 
     use super::*;
 
@@ -321,6 +329,7 @@ mod tests {
             (r#"{"id": ID, "outcome": "ok"}"#, "Err("),
             (r#"{"id": 7, "outcome": "done"}"#, "Answer(None"),
             (r#"{"id": ID, "job": {"outcome": "done"}}"#, "Output"),
+            (r#"["outcome", ID]"#, "Output"),
             ("loading the model", "Output"),
             (r#"50%{"id": ID, "outcome": "done"}"#, "Garbled"),
             (r#"{"outcome": "done"}"#, "Garbled"),
@@ -379,7 +388,7 @@ mod tests {
             ("{'id': ID, 'outcome': 'refuse'}", false, "Ok(Refused("),
             (r#"{"id": ID, "outcome": "done", "answer": NaN}"#, false, "Ok(Done("),
             (r#"{"id": ID, "outcome": "done", "answer": NaN}"#, true, "Err("),
-            (r#"{"id": ID, "outcome": "fail", "reason": "\udc80"}"#, false, "Err("),
+            (r#"{"id": ID, "outcome": "fail", "reason": "\udc80"}"#, false, "udc80"),
             ("{'id': ID, 'attempt': 1, 'headers': {}, 'job': {'outcome': 'done'}}", false, "[]"),
         ] {
             let line = line.replace("ID", &format!("\"{}\"", JobId(7)));
