@@ -3,7 +3,7 @@
 //! The leader looks the subscribers up in the state before the entry. They are those of the publish's place in the log,
 //! because an entry takes no publish after a command that may change a subscription.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use dchan_core::Namespace;
 
@@ -25,8 +25,8 @@ pub(super) struct FanOut {
     jobs: usize,
     bytes: usize,
     has_new_subscriptions: bool,
-    /// The queues and patterns of the subscriptions that the entry adds.
-    added: Vec<(Namespace, Box<str>)>,
+    /// The patterns of the subscriptions that the entry adds, by their queue.
+    added: BTreeMap<Namespace, Vec<Box<str>>>,
 }
 
 impl FanOut {
@@ -59,9 +59,12 @@ impl FanOut {
         pattern: &str,
     ) -> bool {
         let subscriptions = state.subscriptions();
-        if subscriptions.len() + self.added.len() >= MAX_SUBSCRIBERS {
-            let others =
-                subscriptions.patterns().chain(self.added.iter().map(|(_, other)| &**other));
+
+        // Comparing each new pattern with all others takes quadratic time, which a cluster with few queues is spared.
+        let most_subscribers = subscriptions.len().min(state.queue_count()) + self.added.len();
+        if most_subscribers >= MAX_SUBSCRIBERS {
+            let added = self.added.values().flatten().map(|other| &**other);
+            let others = subscriptions.patterns().chain(added);
             let topics: BTreeSet<_> =
                 others.filter_map(|other| intersection(pattern, other)).collect();
             if topics
@@ -72,7 +75,7 @@ impl FanOut {
             }
         }
 
-        self.added.push((queue.clone(), pattern.into()));
+        self.added.entry(queue.clone()).or_default().push(pattern.into());
         true
     }
 
@@ -82,8 +85,11 @@ impl FanOut {
         for number in state.subscriptions().subscribers(topic).into_keys() {
             names.extend(state.queue(number).map(|queue| &queue.name));
         }
-        for (name, pattern) in &self.added {
-            if intersection(pattern, topic).is_some_and(|common| common == topic) {
+        for (name, patterns) in &self.added {
+            if patterns
+                .iter()
+                .any(|pattern| intersection(pattern, topic).as_deref() == Some(topic))
+            {
                 names.insert(name);
             }
         }

@@ -183,6 +183,10 @@ impl State {
         self.queues.get(&number)
     }
 
+    pub(crate) fn queue_count(&self) -> usize {
+        self.queues.len()
+    }
+
     pub(crate) fn throttle(&self, queue: QueueNumber) -> Throttle {
         self.throttles.get(&queue).copied().unwrap_or_default()
     }
