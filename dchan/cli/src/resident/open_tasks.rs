@@ -101,6 +101,13 @@ impl OpenTasks {
         self.tasks.get_mut(&id)?.task.stream.as_mut()
     }
 
+    /// Fails each stream after the items that it has so far.
+    pub(super) fn cut_streams(&mut self, reason: &str) {
+        for stream in self.tasks.values_mut().filter_map(|open| open.task.stream.as_mut()) {
+            stream.cut(reason.into());
+        }
+    }
+
     /// Waits until a stream is due for more credit. Returns `None` at once if none is low on it. Cancel safe.
     pub(super) async fn next_renewal(&mut self) -> Option<JobId> {
         self.renewals.next().await

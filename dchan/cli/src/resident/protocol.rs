@@ -8,6 +8,7 @@ use std::{collections::HashMap, time::Duration};
 
 use bytes::Bytes;
 use dchan::{Headers, JobId};
+use dchan_core::internal::shortened;
 use dchan_report::internal::{JsonText, without_bom};
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::value::RawValue;
@@ -18,6 +19,8 @@ use crate::{escape::Excerpt, subprocess::Outcome};
 const QUOTES: [char; 2] = ['"', '\''];
 /// How many braces of a line are tried in vain as the beginning of an object. Each attempt may read the rest of the line.
 const MAX_FALSE_STARTS: usize = 64;
+/// A longer reason is cut, because it is escaped and copied for logs and callers. `dchan.py` and `dchan.mjs` cut it here too.
+const MAX_REASON_CHARS: usize = 1 << 16;
 /// How many hexadecimal digits the id of a task has.
 const ID_LEN: usize = 32;
 
@@ -281,7 +284,10 @@ fn parse_outcome(answer: &Fields<'_>) -> StatedOutcome {
 fn reason_of(answer: &Fields<'_>) -> String {
     match answer.get("reason").map(|reason| reason.get()) {
         None | Some("null") => "the command gave no reason".into(),
-        Some(json) => serde_json::from_str(json).unwrap_or_else(|_| json.to_owned()),
+        Some(json) => {
+            let text = serde_json::from_str::<String>(json);
+            shortened(text.as_deref().unwrap_or(json), MAX_REASON_CHARS)
+        }
     }
 }
 
@@ -338,6 +344,18 @@ mod tests {
             let said = parse(line.replace("ID", &format!("\"{}\"", JobId(7))).as_bytes());
             assert!(format!("{said:?}").contains(expected), "{line}: {said:?}");
         }
+    }
+
+    #[test]
+    fn a_long_reason_is_cut() {
+        let reason = "ä".repeat(2 * MAX_REASON_CHARS);
+        let line = json!({"id": JobId(7).to_string(), "outcome": "fail", "reason": reason});
+
+        let OutputLine::Answer(_, Ok(Outcome::Failed(cut))) = parse(line.to_string().as_bytes())
+        else {
+            panic!("it is no failure");
+        };
+        assert!(cut == "ä".repeat(MAX_REASON_CHARS) + "…");
     }
 
     #[test]

@@ -532,6 +532,10 @@ impl Supervisor {
                 // The line may have been an answer, for which its task would wait for ever.
                 Line::TooLong => {
                     let reason = format!("wrote a line of more than {} bytes", largest_message());
+                    // It may also have been an item, and the lines behind it must not complete its stream.
+                    let name = self.runner.command().name();
+                    run.open
+                        .cut_streams(&format!("{name} {reason}, for this request or another one"));
                     run.end_within(Duration::ZERO, reason);
                 }
             }

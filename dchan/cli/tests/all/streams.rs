@@ -244,6 +244,20 @@ fn a_resident_command_that_is_terminated_for_a_mistake_completes_no_stream() {
 }
 
 #[test]
+fn a_line_that_is_too_long_cuts_a_stream_even_if_its_end_follows_at_once() {
+    let cluster = Cluster::start();
+    let script = r#"read -r line; id=${line#*\"id\":\"}; id=${id%%\"*}
+        say() { echo "{\"id\":\"$id\",$1}"; }
+        { say '"item":1'; head -c 67108864 /dev/zero; echo; say '"item":3'; say '"outcome":"done"'; } > lines
+        cat lines; sleep 300"#;
+    let _server = serve(&cluster, &["--stream", "--keep-running"], &["sh", "-c", script]);
+
+    let (items, said) = call(&cluster, &["--stream"], b"x").ends_early(5);
+    assert_eq!(items, "1\n");
+    assert!(said.contains("a line of more than"), "{said}");
+}
+
+#[test]
 fn a_stream_goes_on_while_a_process_that_was_left_behind_holds_its_stdout() {
     let cluster = Cluster::start();
     // The pause is longer than the one after which a plain call has its reply.
