@@ -10,7 +10,11 @@ use bytes::Bytes;
 use dchan::{Headers, JobState, Priority, core::StoredMessage, internal::job_id};
 use dchan_jobs::internal::{Background, ExportedJob, JobCause, MAX_TEXT_LEN, Retries, check_topic};
 use dchan_report::internal::without_bom;
-use serde::{Deserialize, Serialize, de::IgnoredAny};
+use serde::{
+    Deserialize, Deserializer, Serialize,
+    de::{Error, IgnoredAny},
+};
+use serde_json::value::RawValue;
 
 use crate::{
     args::{PriorityArg, short_name},
@@ -23,6 +27,9 @@ const MAX_PUSHED_AT: u64 = u32::MAX as u64;
 
 /// The bytes that a line may have for everything but the encoded job.
 const MAX_METADATA_LEN: u64 = 1 << 20;
+
+/// The most JSON that valid headers can take, with escapes and white space.
+const MAX_HEADERS_JSON_LEN: usize = 16 * Headers::MAX;
 
 /// One exported job.
 ///
@@ -66,11 +73,24 @@ struct JobLine {
     failed_at: Option<String>,
     /// The time of the push, in RFC 3339.
     pushed_at: String,
+    #[serde(deserialize_with = "read_headers")]
     headers: BTreeMap<String, String>,
     /// The description of the job's type, in Base64.
     schema: String,
     /// The encoded job, in Base64.
     value: String,
+}
+
+/// Checks the length first, because a line has room for millions of headers, which would take minutes to collect.
+fn read_headers<'de, D: Deserializer<'de>>(from: D) -> Result<BTreeMap<String, String>, D::Error> {
+    let json = <&RawValue>::deserialize(from)?.get();
+    if json.len() > MAX_HEADERS_JSON_LEN {
+        return Err(D::Error::custom(format!(
+            "`headers`: expected at most {} bytes",
+            Headers::MAX
+        )));
+    }
+    serde_json::from_str(json).map_err(|error| D::Error::custom(without_position(&error)))
 }
 
 /// Returns the length of the longest line that can hold a job.
@@ -259,4 +279,18 @@ fn without_position(error: &serde_json::Error) -> String {
     let text = error.to_string();
     let position = format!(" at line {} column {}", error.line(), error.column());
     text.strip_suffix(&position).unwrap_or(&text).into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn countless_headers_are_refused_before_the_rest_of_the_line_is_read() {
+        let headers: Vec<_> = (0..100_000).map(|number| format!(r#""{number}":"""#)).collect();
+        let line = format!(r#"{{"headers":{{{}}}, this is not read"#, headers.join(","));
+
+        let why = read(line.as_bytes()).err().unwrap();
+        assert_eq!(why, "`headers`: expected at most 8192 bytes");
+    }
 }
