@@ -456,7 +456,7 @@ async fn bad_requests_are_refused_with_the_reason() {
     ] {
         assert_refused(served.json(request, "1"), status, detail);
     }
-    assert_refused(served.json(PUSH, &"[".repeat(100_000)), 400, "recursion limit");
+    assert_refused(served.json(PUSH, &"[".repeat(100_000)), 400, "120 levels");
     assert_refused(served.json(PUSH, ""), 400, "empty");
     let mut large = TcpStream::connect(served.at).unwrap();
     let head = format!(

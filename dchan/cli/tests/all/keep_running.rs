@@ -334,6 +334,16 @@ fn a_server_answers_with_json() {
     assert_eq!(starts(&server), 1);
 }
 
+#[test]
+fn the_deepest_json_can_be_called_with_and_echoed() {
+    let cluster = Cluster::start();
+    let script = r#"while next; do say done ",\"answer\":$job"; done"#;
+    let _server = serve_script_once(&cluster, &format!("{PRELUDE}{script}"));
+
+    let deepest = r#"{"a":"#.repeat(120) + "1" + &"}".repeat(120) + "\n";
+    call(&cluster, &["--json"], deepest.as_bytes()).answers(deepest.as_bytes());
+}
+
 #[tokio::test]
 async fn a_server_gets_the_calls_of_one_client_in_order_also_through_restarts() {
     let cluster = Cluster::start();

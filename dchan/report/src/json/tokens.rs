@@ -11,8 +11,13 @@ use serde::{
     ser::{SerializeMap, SerializeSeq},
 };
 
+use super::RAW_JSON_KEY;
+
 /// The reason why tokens can always be decoded.
 const OWN_TOKENS: &str = "the parser has written whole tokens";
+
+/// The deepest nesting of arrays and objects. A message may have 128 levels, of which calls and readers need a few.
+const MAX_DEPTH: u8 = 120;
 
 // Each token begins with one of these bytes. The first five are followed by a value.
 const BOOL: u8 = 0;
@@ -32,6 +37,8 @@ pub(super) struct TokenWriter {
     tokens: Vec<u8>,
     /// The parsing fails once the tokens have more bytes.
     limit: u32,
+    /// The number of arrays and objects that have not ended.
+    depth: u8,
     /// The fields of all objects that have not ended, the innermost last.
     fields: Vec<Field>,
     /// Holds the fields of an object while they are put in order.
@@ -58,6 +65,7 @@ impl TokenWriter {
         Self {
             tokens: Vec::with_capacity(expected_len.min(limit as usize)),
             limit,
+            depth: 0,
             fields: Vec::new(),
             sorted: Vec::new(),
             has_met_huge_float: false,
@@ -94,6 +102,20 @@ impl TokenWriter {
             return Err(E::custom("too long"));
         }
         Ok(())
+    }
+
+    /// Begins an array or an object.
+    fn begin<E: Error>(&mut self, tag: u8) -> Result<(), E> {
+        if self.depth == MAX_DEPTH {
+            return Err(E::custom(format!("more than {MAX_DEPTH} levels of nesting")));
+        }
+        self.depth += 1;
+        self.put(tag, ())
+    }
+
+    fn end<E: Error>(&mut self) -> Result<(), E> {
+        self.depth -= 1;
+        self.put(END, ())
     }
 
     /// Where the next token will begin. It fits, because it is within the limit.
@@ -168,26 +190,32 @@ impl<'de> Visitor<'de> for &mut TokenWriter {
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<(), A::Error> {
-        self.put(ARRAY, ())?;
+        self.begin(ARRAY)?;
         while items.next_element_seed(&mut *self)?.is_some() {}
-        self.put(END, ())
+        self.end()
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut object: A) -> Result<(), A::Error> {
-        self.put(OBJECT, ())?;
+        self.begin(OBJECT)?;
 
         let outer_fields = self.fields.len();
         let mut start = self.position();
         while object.next_key_seed(&mut *self)?.is_some() {
             object.next_value_seed(&mut *self)?;
             let end = self.position();
-            self.fields.push(Field { start, end });
+            let field = Field { start, end };
+            // A reader would take the object for serde_json's `RawValue`, and show another value in its place.
+            let unquoted = &RAW_JSON_KEY.as_bytes()[1..RAW_JSON_KEY.len() - 1];
+            if field.key(&self.tokens) == unquoted {
+                return Err(Error::custom(format!("the key {RAW_JSON_KEY} is reserved")));
+            }
+            self.fields.push(field);
             start = end;
         }
 
         self.sort_fields(outer_fields);
         self.fields.truncate(outer_fields);
-        self.put(END, ())
+        self.end()
     }
 }
 

@@ -209,10 +209,16 @@ mod tests {
     #[test]
     fn nesting_is_limited() {
         let nested = |levels| "[".repeat(levels) + &"]".repeat(levels);
-        assert!(Json::read(nested(127).as_bytes()).is_ok());
+        assert!(Json::read(nested(120).as_bytes()).is_ok());
 
-        let why = Json::read(nested(128).as_bytes()).unwrap_err();
-        assert_eq!(why, "is no JSON: recursion limit exceeded at column 128");
+        let why = Json::read(nested(121).as_bytes()).unwrap_err();
+        assert!(why.contains("more than 120 levels of nesting"), "{why}");
+    }
+
+    #[test]
+    fn the_key_of_a_raw_value_is_refused() {
+        let why = Json::read(br#"[{"$serde_json::private::RawValue": "[1]"}]"#).unwrap_err();
+        assert!(why.contains("is reserved"), "{why}");
     }
 
     #[test]
