@@ -1,4 +1,4 @@
-// The rules for the programs in dchan/examples/languages.
+// The rules for the programs in dchan/examples/languages and benches/publish.
 import { createRequire } from "node:module";
 
 // `.ci/run` installs the linter outside of the sources, so its packages are found from its own place.

@@ -60,6 +60,9 @@ SUBJECT_LOADS = [
     SubjectLoad("To one room", "room", 10_000, [2, *INSTANCE_COUNTS]),
     SubjectLoad("To all instances", "all", 1000, INSTANCE_COUNTS),
 ]
+# The numbers of hosts that get a broadcast, and the limit on what each host sends.
+TREE_RECEIVERS = [4, 16]
+UPLINK_MBITS = 100
 # The rate for which times are given, in jobs or publishes a second.
 USUAL_RATE = 1000
 
@@ -93,6 +96,8 @@ NAMES = {
     "nats": "NATS",
     "dchan": "dchan",
     "redis": "Redis",
+    "tree": "dchan",
+    "no-tree": "dchan with `--no-tree`",
 }
 
 

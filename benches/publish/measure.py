@@ -23,6 +23,8 @@ from figures import (
 )
 from programs import CHANNELS, DURABLE, SLOW_FSYNC, SLOW_NETWORK, SUBJECTS, run
 from rates import highest_rate
+from survey import survey
+from trees import trees
 
 FSYNC_DELAY_MS = 2
 ROUND_TRIP_DELAY_MS = 1
@@ -46,12 +48,14 @@ class Effort:
     transaction_secs: int = 600
     # How often the search for a highest rate halves the range.
     bisections: int = 3
+    # The part of their orders or messages that the survey and the trees send.
+    share: float = 1
 
     def options(self):
         return ["--json", "--reps", self.reps, "--secs", self.secs]
 
 
-QUICK = Effort(reps=1, secs=0.1, waiting_jobs=20_000, period_secs=1, transaction_secs=2, bisections=0)
+QUICK = Effort(reps=1, secs=0.1, waiting_jobs=20_000, period_secs=1, transaction_secs=2, bisections=0, share=0.1)
 
 
 @dataclass(frozen=True)
@@ -274,7 +278,7 @@ def rounded(values):
 CHANNEL_FEATURES = ("broadcast", "calls")
 
 PARTS = {
-    "curve": Part(curve, ("RabbitMQ", "NATS", "Redis"), Effort(reps=3)),
+    "curve": Part(curve, ("RabbitMQ", "NATS", "Redis"), Effort(reps=3, period_secs=4)),
     "failover": Part(failover, ("RabbitMQ", "NATS"), Effort(reps=3)),
     "queues": Part(queues, ("RabbitMQ", "NATS", "Redis", "PostgreSQL", "apalis")),
     "backlog": Part(backlog),
@@ -289,6 +293,8 @@ PARTS = {
     "mounted": Part(mounted, ("tonic",), features=("nats",)),
     # The first half second of the turns is not counted.
     "senders": Part(senders, ("NATS",), Effort(secs=1.5), features=("nats",)),
-    "subjects": Part(subjects, ("NATS", "Redis"), Effort(reps=3), features=("subjects",)),
+    "subjects": Part(subjects, ("NATS", "Redis"), Effort(reps=3, period_secs=3), features=("subjects",)),
     "nodes": Part(nodes, features=CHANNEL_FEATURES),
+    "trees": Part(lambda effort: trees(effort.reps, effort.share), effort=Effort(reps=3), features=("survey",)),
+    "survey": Part(lambda effort: survey(effort.reps, effort.share), ("Python", "Node"), Effort(reps=3), ("survey",)),
 }

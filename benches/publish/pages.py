@@ -25,6 +25,8 @@ TABLES = {
     "senders": {"senders": tables.senders},
     "subjects": {"subjects": tables.subjects},
     "nodes": {"membership": tables.membership, "idle": tables.idle_costs},
+    "trees": {"trees": tables.trees},
+    "survey": {"survey": tables.survey},
 }
 
 
@@ -40,6 +42,8 @@ def write(results):
     if "curve" in figures:
         fill(ROOT / "README.md", {"headline": tables.headline(figures["curve"])})
         draw("curve.svg", charts.curve(figures["curve"]))
+    if figures.keys() >= {"throughput", "calls", "streams"}:
+        fill(ROOT / "README.md", {"messages": tables.messages(figures)})
     if "queues" in figures:
         draw("queues.svg", charts.queues(figures["queues"]))
     if "throughput" in figures and "round-trips" in figures:

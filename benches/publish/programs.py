@@ -12,6 +12,8 @@ TARGET = Path(os.environ.get("CARGO_TARGET_DIR", PEERS / "target")).resolve()
 DURABLE = TARGET / "release/durable"
 CHANNELS = TARGET / "release/dchan-peers"
 SUBJECTS = TARGET / "release/subjects"
+SURVEY = TARGET / "release/survey"
+COMMAND = TARGET / "release/dchan"
 SLOW_FSYNC = TARGET / "slow_fsync"
 SLOW_NETWORK = TARGET / "slow_network"
 # Where the servers keep their data. /tmp is often in memory.
@@ -19,7 +21,9 @@ DATA = os.environ.get("TMPDIR", "/var/tmp")
 
 
 def build(features):
-    selection = ["--no-default-features", "--features", ",".join(sorted(features))]
+    selection = ["--package", "dchan-peers", "--no-default-features", "--features", ",".join(sorted(features))]
+    if "survey" in features:
+        selection += ["--package", "dchan-cli"]
     run("cargo", "build", "--release", "--locked", "--target-dir", TARGET, *selection)
     for program in [SLOW_FSYNC, SLOW_NETWORK]:
         run("cc", "-O2", "-Wall", "-Wextra", "-o", program, Path(__file__).with_name(f"{program.name}.c"))

@@ -15,6 +15,7 @@ SERVERS = {
     "NATS": ["nats-server"],
     "Redis": ["redis-server"],
     "PostgreSQL": ["postgres", "initdb"],
+    "Node": ["node"],
 }
 
 
@@ -48,6 +49,8 @@ def commit():
 def version_of(name):
     if name == "Rust":
         return version_in(run("rustc", "--version"))
+    if name == "Python":
+        return platform.python_version()
     if name == "RabbitMQ":
         return rabbitmq_version()
     if name in SERVERS:

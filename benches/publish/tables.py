@@ -1,7 +1,9 @@
 """The results as Markdown."""
 
 import textwrap
+from collections.abc import Callable
 from statistics import median
+from typing import Any
 
 from figures import (
     CHANNEL_PEERS,
@@ -19,6 +21,7 @@ from figures import (
     SUBJECT_LOADS,
     TAIL_LIMIT_MS,
     TONIC_STREAMS,
+    UPLINK_MBITS,
     USUAL_RATE,
     WORKLOADS,
     by_rate,
@@ -31,6 +34,7 @@ from figures import (
 FAULTS = ["killed", "frozen", "stopped"]
 LOSS_TITLE = "A power cut can lose"
 ENCRYPTED = ["grpc-tls", "quinn"]
+CALL_PEERS = ["tonic-unary", "tarpc", "nats"]
 IDLE_STREAMS = 10_000
 IDLE_COSTS = {
     "kib_per_link": "A link between two nodes, with its first channel",
@@ -55,6 +59,27 @@ def headline(figures):
 
     highest = f"Highest rate with a p99 below {TAIL_LIMIT_MS} ms"
     return table(["", LOSS_TITLE, highest, f"p50 at {USUAL_RATE:,} jobs/s", f"p99 at {USUAL_RATE:,} jobs/s"], rows)
+
+
+def messages(parts: dict[str, Any]) -> str:
+    """The headline of what is not stored: each workload beside the peer that is the fastest in it."""
+    rates = parts["throughput"]
+    calling = parts["calls"]
+    streaming = parts["streams"]["loopback"]
+    rows = [
+        *(beside_best(f"Messages of {title}, a second", rates[f"messages_per_s {size}"], CHANNEL_PEERS, max) for size, title in SIZES.items()),
+        beside_best("One call at a time, p50 in µs", calling["p50_us 16 1"], CALL_PEERS, min),
+        beside_best("64 calls at once, a second", calling["messages_per_s 16 64"], CALL_PEERS, max),
+        beside_best("A stream of 10 small items, p50 in µs", streaming["p50_us 16 10"], TONIC_STREAMS, min),
+        beside_best("A long stream of 16 bytes, items a second", streaming["messages_per_s 16 100000"], TONIC_STREAMS, max),
+        beside_best("A long stream of 64 KiB, items a second", streaming["messages_per_s 65536 100000"], TONIC_STREAMS, max),
+    ]
+    return table(["", "dchan", "The fastest peer", "dchan / peer"], rows)
+
+
+def beside_best(title: str, values: dict[str, list[float]], peers: list[str], best: Callable[..., str]) -> list[str]:
+    peer = best((peer for peer in peers if peer in values), key=lambda peer: median(values[peer]))
+    return [title, middle(values["grpc"]), f"{NAMES[peer]}: {middle(values[peer])}", ratio(values["grpc"], values[peer])]
 
 
 def rate_spread(rates):
@@ -197,7 +222,7 @@ def round_trips(figures):
 
 def calls(figures):
     rows = {"One at a time, p50, µs": figures["p50_us 16 1"], "64 at once, calls/s": figures["messages_per_s 16 64"]}
-    return beside_others("Calls", rows, "grpc", ["tonic-unary", "tarpc", "nats"])
+    return beside_others("Calls", rows, "grpc", CALL_PEERS)
 
 
 def streams(runs: dict[str, dict[str, dict[str, list[float]]]]) -> str:
@@ -287,6 +312,23 @@ def by_instances(
     figures: dict[str, dict[str, list[float]]], titles: dict[str, str], counts: list[int]
 ) -> dict[str, dict[str, list[float]]]:
     return {f"{count} instances, {title}": figures[f"{name} {count}"] for name, title in titles.items() for count in counts}
+
+
+def trees(figures: dict[str, dict[str, list[float]]]) -> str:
+    rows = {f"{receivers} receivers": values for receivers, values in figures.items()}
+    return beside_others(f"Mbit/s to each, with uplinks of {UPLINK_MBITS}", rows, "tree", ["no-tree"])
+
+
+def survey(figures: dict[str, dict[str, list[float]]]) -> str:
+    rows: dict[str, list[list[str]]] = {}
+    for name, values in figures.items():
+        interface, _, title = name.partition(": ")
+        cpu = values["cpu_us"]
+        growth = [ratio(values[f"larger_{figure}"], values[figure]) for figure in ["cpu_us", "peak_mib"]]
+        rows.setdefault(interface, []).append([title, middle(cpu), ratio(cpu, values["floor_cpu_us"]), *growth])
+
+    head = ["µs for an order", "× the floor", "Ten times the size: × the time", "× the memory"]
+    return "\n\n".join(table([interface, *head], lines) for interface, lines in rows.items())
 
 
 def membership(figures):
