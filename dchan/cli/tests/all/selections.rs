@@ -138,12 +138,14 @@ async fn the_listed_reason_of_an_undecodable_job_selects_it() {
         .unwrap();
     let working = tokio::spawn(node.worker("q").run(async |_: Job<u32>| anyhow::Ok(())));
 
+    // The job is offered again and again, and a list can miss it while it changes its state.
     let listed = until("the worker has said why it cannot read the job", || {
-        let listed = json(&cluster, "jobs q --json")[0].take();
+        let listed = json(&cluster, "jobs q --json")[0].clone();
         listed["why_unreadable"].is_string().then_some(listed)
     });
     assert_eq!(listed["cause"], "unreadable");
-    assert_eq!(count_with(&cluster, "--reason", listed["reason"].as_str().unwrap()), 1);
+    let reason = listed["reason"].as_str().unwrap();
+    until("its reason selects it", || count_with(&cluster, "--reason", reason) == 1);
 
     node.shutdown().await.unwrap();
     working.await.unwrap().unwrap();
