@@ -1,6 +1,7 @@
 """The parts of a run. Each returns the values of all repetitions, by figure and then by contender."""
 
 import json
+import os
 import sys
 from collections.abc import Callable
 from dataclasses import dataclass, replace
@@ -32,6 +33,7 @@ HOP_DELAY_US = ROUND_TRIP_DELAY_MS * 1000 // 2
 WITH_SLOW_NETWORK = (SLOW_NETWORK, HOP_DELAY_US)
 # In a network namespace of its own, the kernel counts only the packets of this run.
 WITH_OWN_NETWORK = ("unshare", "--net", "sh", "-c", 'ip link set lo up && exec "$@"', "sh")
+ON_ONE_CORE = ("taskset", "--cpu-list", min(os.sched_getaffinity(0)))
 # The share of a run by which a system may be behind while its cost is measured.
 MAX_LAG = 0.1
 
@@ -139,7 +141,9 @@ def round_trips(effort):
 
 
 def calls(effort):
-    return channel_figures(effort, "calls", "grpc,tonic-unary,tarpc,nats")
+    systems = "grpc,tonic-unary,tarpc,nats"
+    on_one_core = channel_figures(effort, "calls", systems, wrapper=ON_ONE_CORE)
+    return channel_figures(effort, "calls", systems) | {f"{name} one-core": values for name, values in on_one_core.items()}
 
 
 def streams(effort: Effort) -> dict[str, dict[str, dict[str, list[float]]]]:
@@ -278,7 +282,7 @@ def rounded(values):
 CHANNEL_FEATURES = ("broadcast", "calls")
 
 PARTS = {
-    "curve": Part(curve, ("RabbitMQ", "NATS", "Redis"), Effort(reps=3, period_secs=4)),
+    "curve": Part(curve, ("RabbitMQ", "NATS", "Redis"), Effort(reps=3)),
     "failover": Part(failover, ("RabbitMQ", "NATS"), Effort(reps=3)),
     "queues": Part(queues, ("RabbitMQ", "NATS", "Redis", "PostgreSQL", "apalis")),
     "backlog": Part(backlog),
@@ -293,7 +297,7 @@ PARTS = {
     "mounted": Part(mounted, ("tonic",), features=("nats",)),
     # The first half second of the turns is not counted.
     "senders": Part(senders, ("NATS",), Effort(secs=1.5), features=("nats",)),
-    "subjects": Part(subjects, ("NATS", "Redis"), Effort(reps=3, period_secs=3), features=("subjects",)),
+    "subjects": Part(subjects, ("NATS", "Redis"), Effort(reps=3), features=("subjects",)),
     "nodes": Part(nodes, features=CHANNEL_FEATURES),
     "trees": Part(lambda effort: trees(effort.reps, effort.share), effort=Effort(reps=3), features=("survey",)),
     "survey": Part(lambda effort: survey(effort.reps, effort.share), ("Python", "Node"), Effort(reps=3), ("survey",)),

@@ -69,6 +69,7 @@ def messages(parts: dict[str, Any]) -> str:
     rows = [
         *(beside_best(f"Messages of {title}, a second", rates[f"messages_per_s {size}"], CHANNEL_PEERS, max) for size, title in SIZES.items()),
         beside_best("One call at a time, p50 in µs", calling["p50_us 16 1"], CALL_PEERS, min),
+        beside_best("The same on one core", calling["p50_us 16 1 one-core"], CALL_PEERS, min),
         beside_best("64 calls at once, a second", calling["messages_per_s 16 64"], CALL_PEERS, max),
         beside_best("A stream of 10 small items, p50 in µs", streaming["p50_us 16 10"], TONIC_STREAMS, min),
         beside_best("A long stream of 16 bytes, items a second", streaming["messages_per_s 16 100000"], TONIC_STREAMS, max),
@@ -221,7 +222,12 @@ def round_trips(figures):
 
 
 def calls(figures):
-    rows = {"One at a time, p50, µs": figures["p50_us 16 1"], "64 at once, calls/s": figures["messages_per_s 16 64"]}
+    rows = {
+        "One at a time, p50, µs": figures["p50_us 16 1"],
+        "The same on one core, µs": figures["p50_us 16 1 one-core"],
+        "64 at once, calls/s": figures["messages_per_s 16 64"],
+        "The same on one core, calls/s": figures["messages_per_s 16 64 one-core"],
+    }
     return beside_others("Calls", rows, "grpc", CALL_PEERS)
 
 
