@@ -31,8 +31,8 @@ class Process:
 
     def __init__(self, stack: ExitStack, command: Sequence[object], env: dict[str, str], stdin: Path | None = None) -> None:
         self.words = [str(word) for word in command]
-        self._log = stack.enter_context(tempfile.TemporaryFile())
-        output = stack.enter_context(tempfile.NamedTemporaryFile(dir=DATA))
+        self._log = stack.enter_context(tempfile.TemporaryFile())  # noqa: SIM115 (the stack closes it)
+        output = stack.enter_context(tempfile.NamedTemporaryFile(dir=DATA))  # noqa: SIM115
         self.output = Path(output.name)
         with open(stdin or os.devnull, "rb") as source:
             self._child = subprocess.Popen(self.words, env=env, stdin=source, stdout=output, stderr=self._log)
