@@ -66,8 +66,10 @@ def messages(parts: dict[str, Any]) -> str:
     rates = parts["throughput"]
     calling = parts["calls"]
     streaming = parts["streams"]["loopback"]
-    rows = [
-        *(beside_best(f"Messages of {title}, a second", rates[f"messages_per_s {size}"], CHANNEL_PEERS, max) for size, title in SIZES.items()),
+    rows = []
+    for size, title in SIZES.items():
+        rows.append(beside_best(f"Messages of {title}, a second", rates[f"messages_per_s {size}"], CHANNEL_PEERS, max))
+    rows += [
         beside_best("One call at a time, p50 in µs", calling["p50_us 16 1"], CALL_PEERS, min),
         beside_best("The same on one core", calling["p50_us 16 1 one-core"], CALL_PEERS, min),
         beside_best("64 calls at once, a second", calling["messages_per_s 16 64"], CALL_PEERS, max),
@@ -79,8 +81,14 @@ def messages(parts: dict[str, Any]) -> str:
 
 
 def beside_best(title: str, values: dict[str, list[float]], peers: list[str], best: Callable[..., str]) -> list[str]:
-    peer = best((peer for peer in peers if peer in values), key=lambda peer: median(values[peer]))
+    peer = best_peer(values, peers, best)
     return [title, middle(values["grpc"]), f"{NAMES[peer]}: {middle(values[peer])}", ratio(values["grpc"], values[peer])]
+
+
+def best_peer(values: dict[str, list[float]], peers: list[str], best: Callable[..., str]) -> str:
+    """The measured peer with the best median. `best` is `max` for rates and `min` for times."""
+    measured = [peer for peer in peers if peer in values]
+    return best(measured, key=lambda peer: median(values[peer]))
 
 
 def rate_spread(rates):
@@ -203,7 +211,7 @@ def throughput(figures):
     rows = []
     for title, rates in rates_by_size.items():
         own = rates["grpc"]
-        fastest = max((peer for peer in CHANNEL_PEERS if peer in rates), key=lambda peer: median(rates[peer]))
+        fastest = best_peer(rates, CHANNEL_PEERS, max)
         peer = f"{NAMES[fastest]}: {compared(own, rates[fastest])}"
         rows.append([title, spread(own), compared(own, rates["bare"]), peer])
 
