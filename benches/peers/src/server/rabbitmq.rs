@@ -85,6 +85,7 @@ impl RabbitMqServer {
             .env("RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS", erlang_options)
             .env("RABBITMQ_MNESIA_BASE", dir.join("data"))
             .env("RABBITMQ_LOG_BASE", dir.join("log"))
+            .env("ERL_CRASH_DUMP", dir.join("crash.dump"))
             // Settings of this machine are not for it.
             .env("RABBITMQ_CONF_ENV_FILE", dir.join("env.conf"))
             .env("RABBITMQ_CONFIG_FILE", dir.join("rabbitmq"))
