@@ -1,13 +1,13 @@
 //! Turns a row of the table into a job or an event.
 
-use std::{collections::BTreeMap, io, time::Duration};
+use std::{collections::BTreeMap, time::Duration};
 
 use dchan_core::{Headers, JobId, Namespace, StoredMessage};
 use dchan_jobs::{
     Priority,
     internal::{Destination, Item, OrderedPusher, Push, millis},
 };
-use serde::{Serialize, Serializer};
+use dchan_report::internal::Json;
 
 use crate::numbers::{self, Precision};
 
@@ -146,27 +146,10 @@ impl<'a> Row<'a> {
     }
 }
 
-/// JSON that is encoded while it is parsed. As a tree of values, it could take seventy times its size.
-struct Json(String);
-
-impl Serialize for Json {
-    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        serde_transcode::transcode(&mut serde_json::Deserializer::from_str(&self.0), to)
-    }
-}
-
+/// Encodes a job whose numbers have been checked.
 fn message(job: &str) -> Result<StoredMessage, String> {
-    StoredMessage::with_names(&Json(job.into())).map_err(|error| {
-        // The encoder drops the parser's reason, which an encoder of JSON keeps.
-        let why = match serde_json::to_writer(io::sink(), &Json(job.into())) {
-            Ok(()) => error.to_string(),
-            Err(reason) => reason.to_string(),
-        };
-        format!(
-            "`job` cannot be read: {}",
-            why.replace("recursion limit exceeded", "it is nested too deeply")
-        )
-    })
+    let json = Json::read_rounded(job.as_bytes()).map_err(|why| format!("`job` {why}"))?;
+    StoredMessage::with_names(&json).map_err(|error| format!("`job` cannot be encoded: {error}"))
 }
 
 fn unless_empty(text: Option<&str>) -> Option<&str> {

@@ -34,7 +34,9 @@ pub struct JsonWriter<'a> {
     bytes: Option<&'a mut Option<Bytes>>,
 }
 
-/// The only key, in JSON form, of the map that represents serde_json's `RawValue` in a message.
+/// The only key of the map that represents serde_json's `RawValue` in a message.
+const RAW_VALUE_KEY: &str = "$serde_json::private::RawValue";
+/// That key in JSON form.
 const RAW_JSON_KEY: &str = "\"$serde_json::private::RawValue\"";
 
 /// The length of the longest number, which is `i128::MIN`.

@@ -95,7 +95,7 @@ async fn each_column_reaches_the_job_and_texts_stay_text() {
 
 #[tokio::test]
 async fn bad_rows_get_their_errors_and_large_ones_keep_their_places() {
-    const BAD: [(&str, &str, &str); 15] = [
+    const BAD: [(&str, &str, &str); 16] = [
         ("job", "'1'", "exactly one"),
         ("queue, topic, job", "'q', 't', '1'", "exactly one"),
         ("queue, job", "repeat('q', 9000), '1'", "`queue`"),
@@ -105,7 +105,8 @@ async fn bad_rows_get_their_errors_and_large_ones_keep_their_places() {
         ("queue, job", "'q', '1e999'", "integer of 1000 digits"),
         ("queue, job, attempts", "'q', '1', -1", "`attempts`"),
         ("queue, job", "'q', '[[25000000000000000001]]'", "integer of 20 digits"),
-        ("queue, job", "'q', (repeat('[', 200) || repeat(']', 200))::jsonb", "nested too deeply"),
+        ("queue, job", "'q', (repeat('[', 121) || repeat(']', 121))::jsonb", "120 levels"),
+        ("queue, job", r#"'q', '{"$serde_json::private::RawValue": "[1]"}'"#, "is reserved"),
         ("queue, job, run_at", "'q', '1', 'infinity'", "`run_at`"),
         ("queue, job, headers", "'q', '1', '{\"dchan.topic\": \"t\"}'", "reserved"),
         ("queue, job, unique_key", "'q', '1', 'undefined'", "key"),

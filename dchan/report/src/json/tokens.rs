@@ -11,7 +11,7 @@ use serde::{
     ser::{SerializeMap, SerializeSeq},
 };
 
-use super::RAW_JSON_KEY;
+use super::RAW_VALUE_KEY;
 
 /// The reason why tokens can always be decoded.
 const OWN_TOKENS: &str = "the parser has written whole tokens";
@@ -87,7 +87,7 @@ impl TokenWriter {
 
     /// Returns whether the value has a float of the size that an integer beyond 64 bits has.
     pub(super) fn has_huge_float(&self) -> bool {
-        self.has_met_huge_float && is_huge(TokenReader::new(&self.tokens).skip())
+        self.has_met_huge_float && TokenReader::new(&self.tokens).has_huge_float()
     }
 
     pub(super) fn into_tokens(self) -> Box<[u8]> {
@@ -205,9 +205,8 @@ impl<'de> Visitor<'de> for &mut TokenWriter {
             let end = self.position();
             let field = Field { start, end };
             // A reader would take the object for serde_json's `RawValue`, and show another value in its place.
-            let unquoted = &RAW_JSON_KEY.as_bytes()[1..RAW_JSON_KEY.len() - 1];
-            if field.key(&self.tokens) == unquoted {
-                return Err(Error::custom(format!("the key {RAW_JSON_KEY} is reserved")));
+            if field.key(&self.tokens) == RAW_VALUE_KEY.as_bytes() {
+                return Err(Error::custom(format!("the key {RAW_VALUE_KEY:?} is reserved")));
             }
             self.fields.push(field);
             start = end;
@@ -272,23 +271,38 @@ impl<'a> TokenReader<'a> {
         }
     }
 
-    /// Skips the next value, and returns the magnitude of its largest float, or 0 if it has none.
-    fn skip(&self) -> f64 {
-        let mut largest = 0.0;
+    /// Skips the next value.
+    fn skip(&self) {
         match self.take() {
             BOOL => _ = self.take::<bool>(),
             UNSIGNED => _ = self.take::<u64>(),
             NEGATIVE => _ = self.take::<i64>(),
-            FLOAT => largest = self.take::<f64>().abs(),
+            FLOAT => _ = self.take::<f64>(),
             TEXT => _ = self.take::<&[u8]>(),
             ARRAY | OBJECT => {
                 while self.has_more() {
-                    largest = self.skip().max(largest);
+                    self.skip();
                 }
             }
             _ => {}
         }
-        largest
+    }
+
+    /// Reads on until a huge float, and returns whether there is one.
+    fn has_huge_float(&self) -> bool {
+        while let Some(&tag) = self.0.get().first() {
+            match tag {
+                FLOAT => {
+                    let (_tag, float) = self.take::<(u8, f64)>();
+                    if is_huge(float) {
+                        return true;
+                    }
+                }
+                ARRAY | OBJECT | END => _ = self.take::<u8>(),
+                _ => self.skip(),
+            }
+        }
+        false
     }
 
     /// Returns whether an array or an object goes on. If not, its end is consumed.

@@ -33,22 +33,18 @@ impl Json {
     /// tell that, because white space takes no room, and a float takes nine bytes.
     pub fn read_within(message: &[u8], limit: u64) -> Result<Self, String> {
         let message = without_bom(message);
-        if message.trim_ascii().is_empty() {
-            return Err("is no JSON: it is empty".into());
-        }
-
-        let limit = u32::try_from(limit).unwrap_or(u32::MAX);
-        let mut writer = TokenWriter::new(message.len(), limit);
-        let parsed = writer.parse(message);
-        if writer.is_beyond_limit() {
-            return Err(format!("is too long: expected at most {limit} bytes once it is encoded"));
-        }
-        parsed.map_err(|error| format!("is no JSON: {}", describe_error(message, &error)))?;
+        let writer = parse(message, u32::try_from(limit).unwrap_or(u32::MAX))?;
 
         // Only the text tells a long integer from a float, and few messages need that second look.
         if writer.has_huge_float() {
             check_integers(&String::from_utf8_lossy(message))?;
         }
+        Ok(Self { tokens: writer.into_tokens().into() })
+    }
+
+    /// Like [`read`](Self::read), for a caller that checks the numbers itself: an integer beyond 64 bits becomes a float.
+    pub fn read_rounded(message: &[u8]) -> Result<Self, String> {
+        let writer = parse(without_bom(message), u32::MAX)?;
         Ok(Self { tokens: writer.into_tokens().into() })
     }
 
@@ -63,6 +59,21 @@ impl Json {
         path.split('.').try_for_each(|name| reader.enter(name))?;
         serde_json::to_value(reader).ok()
     }
+}
+
+/// Parses a message into at most `limit` bytes of tokens.
+fn parse(message: &[u8], limit: u32) -> Result<TokenWriter, String> {
+    if message.trim_ascii().is_empty() {
+        return Err("is no JSON: it is empty".into());
+    }
+
+    let mut writer = TokenWriter::new(message.len(), limit);
+    let parsed = writer.parse(message);
+    if writer.is_beyond_limit() {
+        return Err(format!("is too long: expected at most {limit} bytes once it is encoded"));
+    }
+    parsed.map_err(|error| format!("is no JSON: {}", describe_error(message, &error)))?;
+    Ok(writer)
 }
 
 /// Says why a message is not JSON, and where.
