@@ -214,7 +214,7 @@ fn ids_in(text: &str) -> impl Iterator<Item = JobId> {
     words.filter(|word| word.len() == ID_LEN).filter_map(|word| word.parse().ok())
 }
 
-/// Returns the JSON objects that stand between other text.
+/// Returns the JSON objects that stand between other text, but not those that are values within an invalid one.
 fn embedded_objects(line: &[u8]) -> Vec<Fields<'_>> {
     let mut objects = Vec::new();
     let mut rest = line;
@@ -225,7 +225,12 @@ fn embedded_objects(line: &[u8]) -> Vec<Fields<'_>> {
     {
         let mut values = serde_json::Deserializer::from_slice(&rest[start..]).into_iter();
         if let Some(Ok(object)) = values.next() {
-            objects.push(object);
+            let before = &line[..line.len() - rest.len() + start];
+            let is_nested =
+                false_starts > 0 && matches!(before.trim_ascii_end(), [.., b':' | b'[' | b',']);
+            if !is_nested {
+                objects.push(object);
+            }
             rest = &rest[start + values.byte_offset()..];
         } else {
             false_starts += 1;
@@ -407,6 +412,12 @@ mod tests {
             (r#"{"id": ID, "outcome": "done", "answer": NaN}"#, false, "Ok(Done("),
             (r#"{"id": ID, "outcome": "done", "answer": NaN}"#, true, "Err("),
             (r#"{"id": ID, "outcome": "fail", "reason": "\udc80"}"#, false, "udc80"),
+            (
+                r#"{"id": ID, "outcome": "fail", "at": NaN, "got": {"id": ID, "outcome": "done"}}"#,
+                false,
+                "Err(",
+            ),
+            (r#"result: {"id": ID, "outcome": "done", "answer": 1}"#, true, "Ok(Done("),
             ("{'id': ID, 'attempt': 1, 'headers': {}, 'job': {'outcome': 'done'}}", false, "[]"),
         ] {
             let line = line.replace("ID", &format!("\"{}\"", JobId(7)));
