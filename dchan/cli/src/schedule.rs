@@ -11,6 +11,7 @@ use dchan::{
     Namespace, Node, OpenQueueError, PushOutcome, QueueError, ReplicatedQueue, Timing, every,
     internal,
 };
+use dchan_jobs::internal::MAX_SCHEDULED_LEN;
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 use tracing::warn;
@@ -20,7 +21,7 @@ use crate::{
     errors::{change_failure, queue_failure},
     escape::{Escaped, Quoted, to_json},
     exit::{Exit, Failure},
-    input::{Format, Source, describe_excess, largest_message},
+    input::{Format, Source, largest_message},
     lines::Line,
     log::TARGET,
     node::{shut_down, start_viewer},
@@ -130,7 +131,10 @@ async fn read_job(args: &ScheduleArgs) -> Result<Payload, Failure> {
             }
             match message {
                 Line::Whole(line) => job = Some(line),
-                Line::TooLong => return Err(invalid_job(&describe_excess())),
+                Line::TooLong => {
+                    let why = format!("is too long: expected at most {MAX_SCHEDULED_LEN} bytes");
+                    return Err(invalid_job(&why));
+                }
             }
         }
     }

@@ -30,7 +30,7 @@ pub use crate::{
         retry::Retries,
         topic::{MAX_EVENT_LEN, check_pattern, check_stored_pattern, check_topic},
     },
-    protocol::MAX_TEXT_LEN,
+    protocol::{MAX_SCHEDULED_LEN, MAX_TEXT_LEN},
     push::Push,
     view::{
         budget::{BASE_MEMORY, MEMORY_TAG, MaxMemory},

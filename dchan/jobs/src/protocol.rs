@@ -71,7 +71,7 @@ const MAX_ADDRESS_LEN: usize = 2 * MAX_NAME_LEN;
 /// The maximum length of a schedule's timing as text, in bytes.
 const MAX_TIMING_LEN: usize = 2 * MAX_NAME_LEN;
 /// The maximum size of the job of a schedule, in bytes. Each founder keeps it in memory.
-const MAX_SCHEDULED_LEN: usize = 32 << 10;
+pub const MAX_SCHEDULED_LEN: usize = 32 << 10;
 /// The maximum number of jobs in [`Query::Ends`] and [`Query::Loans`], and of commands in [`Query::InEffect`].
 pub(crate) const MAX_ENDS: usize = 500;
 /// The maximum number of jobs in [`Query::Contents`].
