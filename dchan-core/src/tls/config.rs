@@ -6,6 +6,7 @@
 
 use std::{
     fmt, fs,
+    io::{self, Read},
     path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
@@ -375,11 +376,25 @@ fn with_protocol(server: &ServerConfig, protocol: &[u8]) -> ServerConfig {
 
 /// Reads a file. The error names the path, unless the path looks like a secret: a key may have been given in its place.
 fn read_file(path: &Path) -> Result<Vec<u8>, TlsError> {
-    fs::read(path).map_err(|source| {
+    read_within_limit(path).map_err(|source| {
         let is_secret = secrets::shown(&path.to_string_lossy()) == secrets::HIDDEN;
         let shown_path = if is_secret { Path::new(secrets::HIDDEN) } else { path };
         TlsError::Read { path: shown_path.into(), source }
     })
+}
+
+fn read_within_limit(path: &Path) -> io::Result<Vec<u8>> {
+    /// A system's bundle of all public CAs has about 200 KiB.
+    const MAX_FILE_MIB: u64 = 16;
+
+    let mut bytes = Vec::new();
+    let mut file = fs::File::open(path)?.take((MAX_FILE_MIB << 20) + 1);
+    file.read_to_end(&mut bytes)?;
+    if file.limit() == 0 {
+        let why = format!("it is too long: expected PEM of at most {MAX_FILE_MIB} MiB");
+        return Err(io::Error::new(io::ErrorKind::FileTooLarge, why));
+    }
+    Ok(bytes)
 }
 
 impl fmt::Debug for Tls {
@@ -433,6 +448,18 @@ mod tests {
         let ca = authority.certificate_pem();
         tls.replace(ca, issued.certificate_pem(), issued.key_pem()).unwrap();
         assert_eq!(tls.names(), ["given"]);
+    }
+
+    #[test]
+    fn a_huge_file_is_refused() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        file.as_file().set_len(17 << 20).unwrap();
+
+        let error = Tls::from_identity_file(file.path()).unwrap_err();
+        assert!(
+            matches!(&error, TlsError::Read { source, .. } if source.kind() == io::ErrorKind::FileTooLarge),
+            "{error}"
+        );
     }
 
     #[test]
