@@ -212,6 +212,8 @@ impl ReceiverId {
 
     /// The counter of a process's receiver for the answers of its calls.
     pub(crate) const ANSWERS: u64 = u64::MAX;
+    /// The counter of its receiver for large answers. The 256 node services lie between the two receivers for answers.
+    pub(crate) const LARGE_ANSWERS: u64 = u64::MAX - 257;
     /// The counter of a process's service for the greetings of subjects.
     pub(crate) const GREETINGS: u64 = u64::MAX - 4;
 
@@ -224,9 +226,10 @@ impl ReceiverId {
         self.counter / Self::MAY_MISS == Self::SUBJECTS / Self::MAY_MISS
     }
 
-    /// Whether the receiver is one of the 256 internal services of a node, which run no code of the application.
-    pub(crate) fn is_node_service(self) -> bool {
-        (Self::ANSWERS - 256..Self::ANSWERS).contains(&self.counter)
+    /// Returns the number of the node service whose receiver this is. Such a service runs no code of the application.
+    pub(crate) fn node_service(self) -> Option<u8> {
+        let number = (Self::ANSWERS - 1).checked_sub(self.counter)?;
+        number.try_into().ok()
     }
 
     /// Whether subjects keep a lane to this receiver open, even while they have nothing to send (rule `link-idle`).

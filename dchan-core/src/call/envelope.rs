@@ -1,6 +1,6 @@
 //! The wire format of requests and responses.
 
-use std::{ops::RangeInclusive, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use serde::{
@@ -11,13 +11,8 @@ use tokio::time::Instant;
 
 use crate::{Boot, Namespace, NamespaceError, ReceiverId, config::SizeLimit, inbox::AnnouncedType};
 
-// The receivers for answers and those of node services have fixed numbers at the top of the range. Node service N has
-// the number `u64::MAX - 1 - N`, so the 256 services lie between the two receivers for answers.
-
-/// The numbers of the node services 255 to 32, whose requests and answers may be [large](SizeLimit::Large).
-const LARGE_SERVICES: RangeInclusive<u64> = u64::MAX - 256..=u64::MAX - 33;
-/// The number of the receiver for large answers.
-const LARGE_ANSWER_RECEIVER: u64 = u64::MAX - 257;
+/// From this number on, the requests and answers of a node service may be [large](SizeLimit::Large).
+const FIRST_LARGE_SERVICE: u8 = 32;
 
 /// A request on its way to a server.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -270,7 +265,7 @@ pub(super) fn answers_of(process: Boot) -> Option<(Namespace, ReceiverId)> {
 pub(super) fn answer_receiver(process: Boot, limit: SizeLimit) -> Option<(Namespace, ReceiverId)> {
     let (name, id) = answers_of(process)?;
     let counter = if limit == SizeLimit::Large {
-        LARGE_ANSWER_RECEIVER
+        ReceiverId::LARGE_ANSWERS
     } else {
         id.counter
     };
@@ -279,7 +274,7 @@ pub(super) fn answer_receiver(process: Boot, limit: SizeLimit) -> Option<(Namesp
 
 /// Returns the limit for the requests to a server, and for its answers. It is large for the node services 32 to 255.
 pub(crate) fn size_limit_of(server: ReceiverId) -> SizeLimit {
-    if LARGE_SERVICES.contains(&server.counter) {
+    if server.node_service().is_some_and(|number| number >= FIRST_LARGE_SERVICE) {
         SizeLimit::Large
     } else {
         SizeLimit::Configured

@@ -252,7 +252,7 @@ impl<T: DeserializeOwned + Send + 'static> Worker<T> {
         budget.made_progress();
         // The application may block its thread with these jobs, so the watchdog for blocked threads must be alert.
         // Raft's heartbeats would never let it rest.
-        if !self.shared.inbox.id.is_node_service() {
+        if self.shared.inbox.id.node_service().is_none() {
             on_delivery();
         }
 
