@@ -78,6 +78,21 @@ async fn all_nodes_can_leave_one_after_the_other() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn the_last_founder_waits_for_nobody() {
+    for seed in 0..6 {
+        let mut nodes = start_nodes(seed, 3, 0).await;
+        fastrand::Rng::with_seed(seed).shuffle(&mut nodes);
+        let last = nodes.pop().unwrap();
+        for node in nodes {
+            stop(node).await;
+        }
+
+        let took = stop(last).await;
+        assert!(took < Duration::from_millis(100), "seed {seed}: {took:?}");
+    }
+}
+
 /// Openraft takes one membership change at a time, and logs an error if it gets another.
 #[tokio::test(start_paused = true)]
 async fn many_nodes_can_join_and_leave_at_once_without_a_warning() {

@@ -12,7 +12,9 @@ use crate::state::Shared;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Waits until the voters that may still be running have been fewer than a majority for `times.election_min`. No leader
-/// can change the view then. A shorter gap is ignored, because a voter may be restarting.
+/// can change the view then. A shorter gap is ignored, because a voter may be restarting, or this node's view may lag.
+///
+/// The leader does not wait. Its view is current, and the last founder of a cluster that shuts down is its leader.
 pub(super) async fn wait_until_quorum_gone(shared: &Shared) {
     let limit = shared.config.times.election_min;
     let mut gone_since = None;
@@ -22,7 +24,8 @@ pub(super) async fn wait_until_quorum_gone(shared: &Shared) {
             gone_since = None;
         } else {
             let since = *gone_since.get_or_insert(now);
-            if now - since >= limit {
+            let leads = shared.leader().is_some_and(|(leader, _)| leader == shared.me.id);
+            if leads || now - since >= limit {
                 return;
             }
         }
