@@ -6,7 +6,7 @@ use crate::{Msg, Point};
 
 /// Makes messages until the time is up: a few at least.
 pub(super) struct Source {
-    body: Vec<u8>,
+    size: usize,
     next: u64,
     first: u64,
     began: Instant,
@@ -20,9 +20,8 @@ impl Source {
 
     /// Whose first message has that number.
     pub(super) fn numbered(point: &Point, first: u64) -> Self {
-        let body = (0..point.size).map(|at| at as u8).collect();
         let lasts = Duration::from_secs_f64(point.secs);
-        Self { body, next: first, first, began: Instant::now(), lasts }
+        Self { size: point.size, next: first, first, began: Instant::now(), lasts }
     }
 
     /// What ends a run of the messages that it has made.
@@ -42,6 +41,9 @@ impl Iterator for Source {
             return None;
         }
         self.next += 1;
-        Some(Msg { id, body: self.body.clone() })
+
+        // The body is filled and not copied. On some processors, a copy is many times slower for some pairs of addresses,
+        // which would burden a contender by chance.
+        Some(Msg { id, body: vec![b'x'; self.size] })
     }
 }
