@@ -124,7 +124,8 @@ def extremes(values):
 def ratio(numerators, denominators):
     """Divides the medians as they are printed, so that a reader gets the same result. The range is that of the pairs."""
     quotient = as_printed(numerators) / as_printed(denominators)
-    pairs = [above / below for above, below in zip(numerators, denominators, strict=True)]
+    # dchan can have further repetitions, which belong to another peer.
+    pairs = [above / below for above, below in zip(numerators[: len(denominators)], denominators, strict=True)]
     return number(quotient) + extremes(pairs)
 
 

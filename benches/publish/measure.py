@@ -9,6 +9,7 @@ from itertools import product
 
 from figures import (
     CURVE_SYSTEMS,
+    DCHAN,
     FAILOVER_SYSTEMS,
     INSTANCE_COUNTS,
     QUEUE_SYSTEMS,
@@ -52,12 +53,16 @@ class Effort:
     bisections: int = 3
     # The part of their orders or messages that the survey and the trees send.
     share: float = 1
+    # How often the leaders of dchan and RabbitMQ are killed beyond the repetitions.
+    further_kills: int = 12
 
     def options(self):
         return ["--json", "--reps", self.reps, "--secs", self.secs]
 
 
-QUICK = Effort(reps=1, secs=0.1, waiting_jobs=20_000, period_secs=1, transaction_secs=2, bisections=0, share=0.1)
+QUICK = Effort(
+    reps=1, secs=0.1, waiting_jobs=20_000, period_secs=1, transaction_secs=2, bisections=0, share=0.1, further_kills=1
+)
 
 
 @dataclass(frozen=True)
@@ -86,7 +91,16 @@ def curve(effort):
 
 
 def failover(effort):
-    return in_production(*effort.options(), *contenders(FAILOVER_SYSTEMS), "failover")
+    figures = in_production(*effort.options(), *contenders(FAILOVER_SYSTEMS), "failover")
+
+    # RabbitMQ's pause after a kill varies too much for a few repetitions.
+    further = replace(effort, reps=effort.further_kills)
+    only_kills = ["failover", "--faults", "killed", "--no-backlog"]
+    kills = in_production(*further.options(), *contenders([DCHAN, "rabbitmq-3"]), *only_kills)
+    for name, values_by_system in kills.items():
+        for system, values in values_by_system.items():
+            figures[name][system] += values
+    return figures
 
 
 def queues(effort):
